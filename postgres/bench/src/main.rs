@@ -6,12 +6,14 @@
 //! ```
 //!
 //! Without arguments, all parts run. `--features all-peers` adds apalis and `underway` to the `queues` parts.
+//! `SYSTEMS="handover river"` chooses among them.
 //!
 //! | part | measures | default size |
 //! |---|---|---|
-//! | `queues` | latency, and jobs a second with concurrent inserts and from a filled queue | 3 rounds |
+//! | `queues` | latency; jobs a second with concurrent inserts; rate and processor time of empty and 200 ms jobs from a filled queue | 3 rounds |
 //! | `queues-delayed` | the same, if each answer of the database takes 1 ms longer | 3 rounds |
 //! | `queues-three` | the same with three workers, without and with that delay | 3 rounds |
+//! | `queues-six` | the same with six workers, without the delay | 3 rounds |
 //! | `snapshot` | jobs a second beside an open snapshot | 600 seconds for each system |
 //! | `commits` | the user's commits that start a task, with and without `NOTIFY` | |
 //! | `churn` | rate, memory and drain of three nodes that run short tasks | 1,000,000 tasks |
@@ -27,6 +29,7 @@ mod checkpoint;
 mod cluster;
 mod commits;
 mod console;
+mod cpu;
 mod delay;
 mod flows;
 mod gaps;
@@ -39,10 +42,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use handover_postgres::tokio_postgres::{self, Client, NoTls};
 
-const PARTS: [&str; 13] = [
+const PARTS: [&str; 14] = [
     "queues",
     "queues-delayed",
     "queues-three",
+    "queues-six",
     "snapshot",
     "commits",
     "churn",
@@ -82,6 +86,7 @@ async fn main() -> Result<()> {
                 queues::compare(size.unwrap_or(3), 3, None).await?;
                 queues::compare(size.unwrap_or(3), 3, Some(DELAY)).await?;
             }
+            "queues-six" => queues::compare(size.unwrap_or(3), 6, None).await?,
             "snapshot" => queues::compare_beside_snapshot(size.unwrap_or(600)).await?,
             "commits" => commits::compare().await?,
             "churn" => lifecycle::churn(size.unwrap_or(1_000_000)).await?,

@@ -1,5 +1,5 @@
-//! Every system is asked for the same: jobs that do nothing, each inserted in a transaction of its own, with workers that
-//! each run a hundred at once.
+//! Every system is asked for the same: jobs that do nothing or wait as for a request, each inserted in a transaction of its
+//! own, with workers that each run a hundred at once.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,13 @@ use tokio::process::Command;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::systems::{self, Began, NAMES, System};
-use crate::{connect, delay, fresh_database, server, spread};
+use crate::systems::{self, Began, Gate, NAMES, System};
+use crate::{connect, cpu, delay, fresh_database, server, spread};
 
 const ONE_BY_ONE: u32 = 200;
 const MANY: u32 = 5000;
+/// As long as a call of another service.
+const JOB_LENGTH: Duration = Duration::from_millis(200);
 pub(crate) const PRODUCERS: usize = 16;
 
 /// Each system runs in a process of its own, with all its workers.
@@ -25,8 +27,9 @@ pub(crate) async fn compare(rounds: u64, workers: usize, delay: Option<Duration>
         Some(delay) => delay::in_front_of(&server, delay)?,
         None => server,
     };
-    for name in NAMES.repeat(rounds as usize) {
-        in_process(&server, ["system", name, &workers.to_string()], 120).await?;
+    let chosen = std::env::var("SYSTEMS").unwrap_or_else(|_| NAMES.join(" "));
+    for name in Vec::from_iter(chosen.split_whitespace()).repeat(rounds as usize) {
+        in_process(&server, ["system", name, &workers.to_string()], 300).await?;
     }
     Ok(())
 }
@@ -54,17 +57,18 @@ struct Bench {
     system: System,
     db: Client,
     beginnings: mpsc::UnboundedReceiver<Instant>,
-    is_open: watch::Sender<bool>,
+    gate: watch::Sender<Gate>,
 }
 
 impl Bench {
     async fn start(name: &str, workers: usize) -> Result<Self> {
         let url = fresh_database("queue").await?;
-        let ((times, beginnings), is_open) = (mpsc::unbounded_channel(), watch::Sender::new(true));
-        let began = Began { times, is_open: is_open.subscribe() };
+        let (times, beginnings) = mpsc::unbounded_channel();
+        let gate = watch::Sender::new(Gate::Open { job_length: Duration::ZERO });
+        let began = Began { times, gate: gate.subscribe() };
         let system = systems::start(name, &url, began, workers).await?;
         sleep(Duration::from_secs(1)).await;
-        Ok(Self { system, db: connect(&url).await?, beginnings, is_open })
+        Ok(Self { system, db: connect(&url).await?, beginnings, gate })
     }
 
     async fn insert_many(&self, first: u32) -> Result<()> {
@@ -76,6 +80,11 @@ impl Bench {
     async fn finish_many(&mut self, first: u32, since: Instant) -> Result<f64> {
         for _ in 0..MANY {
             self.beginnings.recv().await;
+        }
+        // Counting costs the server processor time, so it waits until the last job can have ended.
+        let gate = *self.gate.borrow();
+        if let Gate::Open { job_length } = gate {
+            sleep(job_length).await;
         }
         while self.db.query_one(self.system.finished, &[]).await?.get::<_, i64>(0)
             < i64::from(first + MANY)
@@ -101,18 +110,23 @@ pub(crate) async fn measure(name: &str, workers: usize) -> Result<()> {
     let rate = bench.finish_many(ONE_BY_ONE, began).await?;
     println!("{name}: {rate:.0} jobs a second with concurrent inserts");
 
-    bench.is_open.send_replace(false);
-    bench.insert_many(ONE_BY_ONE + MANY).await?;
-    bench.is_open.send_replace(true);
-    let rate = bench.finish_many(ONE_BY_ONE + MANY, Instant::now()).await?;
-    println!("{name}: {rate:.0} jobs a second from a filled queue");
+    for (batch, job_length) in (1..).zip([Duration::ZERO, JOB_LENGTH]) {
+        let first = ONE_BY_ONE + MANY * batch;
+        bench.gate.send_replace(Gate::Closed);
+        bench.insert_many(first).await?;
+        let before = cpu::Times::read(&bench.db).await?;
+        bench.gate.send_replace(Gate::Open { job_length });
+        let rate = bench.finish_many(first, Instant::now()).await?;
+        let cost = cpu::Times::read(&bench.db).await?.per_job_since(&before, MANY);
+        println!("{name}: {rate:.0} jobs of {job_length:?} a second from a filled queue; {cost}");
+    }
     // The workers are not asked to stop.
     std::process::exit(0)
 }
 
 /// Inserts jobs as fast as the worker begins them, while a transaction prevents vacuum.
 pub(crate) async fn beside_snapshot(name: &str, seconds: u64) -> Result<()> {
-    let Bench { system, db, mut beginnings, is_open: _is_open } = Bench::start(name, 1).await?;
+    let Bench { system, db, mut beginnings, gate: _gate } = Bench::start(name, 1).await?;
     db.batch_execute(&format!("begin isolation level repeatable read; {}", system.finished))
         .await?;
     let backlog = Semaphore::new(MANY as usize);

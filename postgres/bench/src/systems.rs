@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::sleep;
 
 use crate::queues::PRODUCERS;
 
@@ -23,14 +24,27 @@ const POOL: u32 = 40;
 pub(crate) struct Began {
     /// Gets the time at which a job has begun.
     pub(crate) times: mpsc::UnboundedSender<Instant>,
-    /// Jobs wait while this is false, so that the queue fills.
-    pub(crate) is_open: watch::Receiver<bool>,
+    pub(crate) gate: watch::Receiver<Gate>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Gate {
+    /// Jobs wait, so that the queue fills.
+    Closed,
+    Open {
+        job_length: Duration,
+    },
 }
 
 impl Began {
     async fn run(mut self) {
-        let _ = self.is_open.wait_for(|is_open| *is_open).await;
+        let gate = self.gate.wait_for(|gate| *gate != Gate::Closed).await.map(|gate| *gate);
         let _ = self.times.send(Instant::now());
+        if let Ok(Gate::Open { job_length }) = gate
+            && !job_length.is_zero()
+        {
+            sleep(job_length).await;
+        }
     }
 }
 
