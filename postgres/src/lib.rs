@@ -33,15 +33,16 @@
 //!
 //! # Busy workers
 //!
-//! A worker is busy with a kind once it has fetched more than 16 jobs at once, or 5 a second. It
-//! then runs the jobs that it fetches, and tells its peers only of their ends. It announces a job
-//! after 5 s, and at once if the job saves a checkpoint, fails, or is needed by another node.
+//! A worker announces up to 16 new jobs of a kind at once, and then 5 jobs a second. If it fetches
+//! more, it is busy with the kind, until at most 5 s after the last one. It then runs the jobs that
+//! it fetches, and tells its peers only of their ends. It announces such a job after 5 s. It does so
+//! at once if the job saves a checkpoint, fails or gets a command, and for `why` and the console.
 //!
-//! On other nodes, `whereis` and `list` miss such a job until then, and `watch` may report its start
-//! with its end. If the worker crashes, the job restarts within about 2 s.
+//! On other nodes, `whereis` and `list` miss the job until then, and `watch` may report its start
+//! with its end. If the worker crashes, the job gets the next free slot within about 2 s.
 //!
 //! This applies under the default placement strategy. Busy workers share a burst evenly. If a kind's
-//! jobs turn long in the middle of a backlog, their shares can differ by about 64.
+//! jobs turn long in the middle of a backlog, one worker can get about 64 more of them than another.
 //!
 //! # Commands and owners
 //!
