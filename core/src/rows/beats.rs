@@ -33,6 +33,8 @@ pub(super) struct Beats {
     pub(super) has_tasks: bool,
     /// A pause in gossip may have been lifted in its row since the last review of the pauses.
     pub(super) must_review_pauses: bool,
+    /// The answer to a poll was lost since the last heartbeat. The store reports a cancelled run only once.
+    pub(super) may_have_missed_cancel: bool,
     /// The number of heartbeats since all runs on this node's disk were claimed or dropped.
     settled_beats: u32,
     /// The peers whose links have come back, and whose claims have yet to be compared with their rows.
@@ -99,8 +101,9 @@ impl Beats {
             && (self.review_countdown.is_multiple_of(GRANT_CHECK_BEATS)
                 || reachable.len() < sessions.len());
         out.extend(has_failed_over.then_some(Output::RevealQuietRuns));
-        if has_failed_over || was_absent || may_be_replaced {
-            // A task in a long step writes nothing, so it would not notice that another node has taken its row.
+        let may_be_cancelled = take(&mut self.may_have_missed_cancel);
+        if has_failed_over || was_absent || may_be_replaced || may_be_cancelled {
+            // A task in a long step writes nothing, so it would not notice that it has lost its row.
             out.push(Output::CheckGrants);
         }
         out.push(Output::AnnounceBeat { sent_at, reachable, older_node: cluster.older_node });

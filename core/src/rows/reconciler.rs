@@ -286,9 +286,10 @@ impl Reconciler {
         if !answer.earlier_grants.is_empty() {
             out.push(Output::ReleaseUnused(answer.earlier_grants));
         }
-        // A poll whose answer was lost may have reported a signal for any task.
+        // A poll whose answer was lost may have reported a signal or a cancel for any task.
         if take(&mut self.last_poll_failed) || (poll.again && self.beats.take_late_poll()) {
             out.push(Output::RefreshSignals(None));
+            self.beats.may_have_missed_cancel = true;
         } else if !answer.signalled.is_empty() {
             out.push(Output::RefreshSignals(Some(answer.signalled)));
         }

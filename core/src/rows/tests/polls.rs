@@ -120,13 +120,14 @@ fn a_node_beats_quickly_only_with_tasks_and_a_store_that_answers() {
 }
 
 #[test]
-fn a_failed_poll_refreshes_all_signals_at_once_and_after_it_may_have_arrived_late() {
-    let mut node = Node::new();
-    node.poll(0).unwrap();
-    node.reconciler.handle(at(0), Input::PollFailed);
-    let refreshes =
-        (1..70).filter(|second| node.beat(*second).1.contains(&Output::RefreshSignals(None)));
-    assert_eq!(refreshes.collect::<Vec<_>>(), [1, 5]);
+fn a_failed_poll_is_made_up_for_at_once_and_after_it_may_have_arrived_late() {
+    for check in [Output::RefreshSignals(None), Output::CheckGrants] {
+        let mut node = Node::new();
+        node.poll(0).unwrap();
+        node.reconciler.handle(at(0), Input::PollFailed);
+        let checks = (1..70).filter(|second| node.beat(*second).1.contains(&check));
+        assert_eq!(checks.collect::<Vec<_>>(), [1, 5], "{check:?}");
+    }
 }
 
 #[test]

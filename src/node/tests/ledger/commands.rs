@@ -1,5 +1,8 @@
 //! Commands and starts have one answer, whatever gossip remembers.
 
+use std::sync::atomic::Ordering;
+
+use super::connection::Connection;
 use super::*;
 use crate::store::{Action, Change, Command, End, Write};
 
@@ -36,6 +39,20 @@ async fn a_failed_task_needs_the_operator_and_is_retried_from_its_state_after_a_
     handle.output().await.unwrap();
     assert_eq!(shop.begun("bill"), [0, 1, 1]);
     assert_eq!(handle.retry().await.unwrap_err(), HandleError::Ended);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_step_ends_although_the_poll_that_reported_its_cancel_was_lost() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let node = shop.node_with("a", None, connection.clone()).await;
+    node.run::<Planned>("t", endless()).await.unwrap();
+    sleep(Duration::from_millis(2300)).await;
+    connection.loses_cancel.store(true, Ordering::Relaxed);
+    shop.cancel("t").await;
+    sleep(Duration::from_secs(3)).await;
+    assert!(!connection.loses_cancel.load(Ordering::Relaxed));
+    assert_eq!(node.whereis("t").unwrap().state, TaskState::Cancelled);
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,6 +37,8 @@ pub(crate) struct Connection {
     pub(super) claims: Arc<AtomicUsize>,
     /// Loses the answer to the next poll that claims a run.
     pub(super) loses_claim: Arc<AtomicBool>,
+    /// Loses the answer to the next poll that reports a cancelled run.
+    pub(super) loses_cancel: Arc<AtomicBool>,
     /// The number of calls of `describe`.
     pub(super) describes: Arc<AtomicUsize>,
     /// Fails those calls, and no others.
@@ -55,6 +57,7 @@ impl Connection {
             write_delay,
             claims,
             loses_claim,
+            loses_cancel: Arc::default(),
             answers_late: Arc::default(),
             describes: Arc::default(),
             fails_describes: Arc::default(),
@@ -161,7 +164,9 @@ impl Ledger for Connection {
             sleep(self.poll_delay).await;
         }
         let has_claimed = assigned.admitted.iter().any(|it| it.epoch.is_some());
-        match has_claimed && self.loses_claim.swap(false, Ordering::Relaxed) {
+        let is_lost = (has_claimed && self.loses_claim.swap(false, Ordering::Relaxed))
+            || (!assigned.cancelled.is_empty() && self.loses_cancel.swap(false, Ordering::Relaxed));
+        match is_lost {
             true => Err(StoreError::new("connection reset")),
             false => Ok(assigned),
         }
