@@ -312,8 +312,9 @@ impl<A: Actor> Task for Adapter<A> {
 
     fn erase_kind(adapter: Self) -> Erased {
         let state_len = |stored: &[u8]| Agenda::split(stored).map_or(0, |(_, state)| state.len());
+        let dead_letters_note = |stored: &[u8]| Agenda::split(stored).ok()?.0.dead_letters_note();
         let expires = adapter.0.delete_after().is_some();
-        erased::actor(adapter, ActorSettings { state_len, expires })
+        erased::actor(adapter, ActorSettings { state_len, dead_letters_note, expires })
     }
 
     fn retention(&self) -> Option<Duration> {

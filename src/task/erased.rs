@@ -155,6 +155,8 @@ pub(crate) struct KindSettings {
 pub(crate) struct ActorSettings {
     /// The length of the user's part of an encoded state.
     pub(crate) state_len: fn(&[u8]) -> usize,
+    /// Describes the dead letters in an encoded state.
+    pub(crate) dead_letters_note: fn(&[u8]) -> Option<String>,
     /// Unused actors are deleted.
     pub(crate) expires: bool,
 }

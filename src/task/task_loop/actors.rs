@@ -16,11 +16,14 @@ pub(crate) const MAX_ACTOR_STATE: usize = MAX_BODY - 128;
 impl TaskLoop {
     /// Call it once the loop has its checkpoint.
     pub(super) fn prepare_actor(&self) {
-        if self.settings.actor.is_some() {
-            let first = self.line.stepped().map(|(it, state)| (it.state_version, state.clone()));
-            self.line.desk().keep_saved_states(first);
-            self.cx.shared().account.lock().follows_crash = self.waits.is_some();
-        }
+        let Some(actor) = self.settings.actor else { return };
+        let first = self.line.stepped().map(|(it, state)| (it.state_version, state.clone()));
+        // The loop may continue a sleep, and return to the store without a step.
+        let note = first.as_ref().and_then(|(_, state)| (actor.dead_letters_note)(state));
+        self.line.desk().keep_saved_states(first);
+        let mut account = self.cx.shared().account.lock();
+        (account.follows_crash, account.dead_letters) =
+            (self.waits.is_some(), note.map(Into::into));
     }
 
     /// Compares an actor's newest state with the kept one.

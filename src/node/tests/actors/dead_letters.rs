@@ -38,6 +38,34 @@ async fn refused_messages_outlast_a_crash_and_the_senders_close_until_a_retry_or
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_actor_that_wakes_or_moves_without_a_step_still_shows_its_dead_letters() {
+    in_both_modes(async |mut stage| {
+        stage.set_broken(true);
+        stage.ask('a', [push('b', 1, [Op::Brittle])]).await;
+        for moves in [false, true] {
+            sleep(10 * SECOND).await;
+            stage.task('a').pause().await.unwrap();
+            sleep(SECOND).await;
+            stage.task('a').resume().await.unwrap();
+            sleep(SECOND / 4).await;
+            if moves {
+                stage.replace_host('a', false).await;
+            }
+            for rest in [SECOND / 2, 10 * SECOND] {
+                sleep(rest).await;
+                assert_eq!(stage.why('a').await.reason, "dead_letters");
+                assert_eq!(stage.troubles().await, ["dead_letters"]);
+            }
+        }
+        stage.set_broken(false);
+        stage.task('a').retry().await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(stage.read('b').await, [1]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failing_message_holds_later_ones_until_an_operator_sets_it_aside() {
     in_both_modes(async |stage| {
         stage.set_broken(true);
