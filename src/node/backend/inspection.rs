@@ -144,6 +144,12 @@ pub(crate) trait Inspection: Backend {
     async fn list_active(&self, _on: &[Unlinked], _: &Filter) -> Result<ActiveRuns, RunError> {
         Ok(ActiveRuns::default())
     }
+
+    /// The active runs that gossip lacks, because their node stopped before it announced them. The
+    /// filter's order and limit do not apply. Empty without an answer.
+    async fn lost_quiet_runs(&self, _: &Filter) -> Vec<Summary> {
+        Vec::new()
+    }
 }
 
 /// The answer to [`Inspection::committed_progress`].

@@ -30,7 +30,11 @@ impl Node {
         let selection = Selection { query: query.clone(), ..Selection::default() };
         let limit = query.limit.min(TaskQuery::MAX_LIMIT);
         let end = query.offset.saturating_add(limit);
-        let unlinked = self.unlinked_rows(&selection, end).await.unwrap_or_default();
+        let (unlinked, lost) =
+            tokio::join!(self.unlinked_rows(&selection, end), self.lost_rows(&selection));
+        let mut unlinked = unlinked.unwrap_or_default();
+        unlinked.total += lost.len();
+        unlinked.runs.extend(lost);
         // No more rows can come from the nodes, so the backlog's rows before these are not on the page.
         let skipped = match query.failing {
             true => 0,

@@ -16,8 +16,9 @@ use crate::node::shared::records::task_state;
 use crate::node::wire::question::{OwnCount, Question, Reply, keyed};
 use crate::node::{Node, NodeClosed};
 use crate::registry::TaskState;
+use crate::rules::claim::RunCommand;
 use crate::rules::ids::SessionId;
-use crate::store::{Count, State, Summary};
+use crate::store::{Count, Filter, State, Summary};
 
 /// The cluster's tasks, counted from gossip, the backlog and the unlinked nodes.
 struct TaskCounts {
@@ -57,15 +58,22 @@ impl Node {
             self.local().read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
         let counting = timeout(ANSWER_TIMEOUT, self.backend().count());
-        let (answers, counts, unlinked) =
-            tokio::join!(self.local().inquire_all(questions), counting, self.unlinked_nodes());
+        let all = Filter::default();
+        let (answers, counts, unlinked, lost) = tokio::join!(
+            self.local().inquire_all(questions),
+            counting,
+            self.unlinked_nodes(),
+            self.backend().lost_quiet_runs(&all),
+        );
         let (answers, counts) =
             (answers?, counts.ok().and_then(Result::ok).filter(|_| unlinked.is_some()));
-        let unlinked = unlinked.unwrap_or_default();
+        let mut unlinked = unlinked.unwrap_or_default();
+        unlinked.ownerless += lost.len();
 
         let backlog_unknown = counts.is_none();
         let backlog = counts.as_deref();
         let mut counts = self.with_bounded_kinds(backlog.unwrap_or_default());
+        self.subtract_pausing(&mut counts).await?;
         counts.extend(self.count_archived());
         let TaskCounts { tasks, owned, ownerless, held } =
             self.count_tasks(&nodes, &counts, backlog_unknown, &unlinked);
@@ -120,6 +128,32 @@ impl Node {
             controls: self.controls(),
             throttles: busiest(briefs.throttles),
         })
+    }
+
+    /// A task's row is paused at once, while the task still counts as running until its step ends.
+    async fn subtract_pausing(&self, counts: &mut [Count]) -> Result<(), NodeClosed> {
+        if counts.iter().all(|it| it.state != State::Paused) {
+            return Ok(());
+        }
+        let registry = self.local().board.registry.clone();
+        let pausing = self.local().read(move |control| {
+            let (machine, mut kinds) = (control.machine(), Vec::new());
+            registry.scan(|it| {
+                if it.in_store
+                    && it.state == TaskState::Running
+                    && machine.run_with_command(&it.name, RunCommand::Pause) == Some(it.run)
+                {
+                    kinds.extend(machine.kind_of(&it.name, it.run).cloned());
+                }
+            });
+            kinds
+        });
+        let pausing = pausing.await?;
+        for count in counts.iter_mut().filter(|it| it.state == State::Paused) {
+            let running = pausing.iter().filter(|kind| **kind == count.kind).count();
+            count.runs = count.runs.saturating_sub(running);
+        }
+        Ok(())
     }
 
     fn count_tasks(

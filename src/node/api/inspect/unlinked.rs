@@ -14,6 +14,7 @@ use crate::node::{Node, NodeClosed, RunError};
 use crate::registry::TaskState;
 use crate::rules::ids::Kind;
 use crate::rules::record::NodeState;
+use crate::store::client::node_of;
 use crate::store::{ActiveRuns, Count, Filter, Listing, State, Summary};
 
 /// Their part of the first screen.
@@ -145,14 +146,10 @@ impl Node {
         let mut unlinked = self.unknown_to_gossip().await;
         unlinked.retain(|it| query.node.as_ref().is_none_or(|node| *node == it.node));
         let filter = Filter {
-            states: Vec::new(),
-            sleeping: None,
-            with_note: false,
             reported: query.failing || !running,
             parked: (running != parked).then_some(parked),
-            without_queued: false,
             limit,
-            ..selection.filter()
+            ..active_rows(selection)
         };
         let active = self.backend().list_active(&unlinked, &filter).await?;
         // A ledger without reports ignores that part of the filter.
@@ -161,6 +158,24 @@ impl Node {
         }
         Ok(Listing { runs: active.runs, total: active.counts.iter().map(|(.., runs)| runs).sum() })
     }
+
+    /// The selected tasks that a peer had not announced when it stopped.
+    pub(super) async fn lost_rows(&self, selection: &Selection) -> Vec<Summary> {
+        let TaskQuery { rest, failing, node, .. } = &selection.query;
+        let is_awake = rest.is_none_or(|rest| rest == Rest::Awake);
+        if *failing || !is_awake || !selection.has_state(TaskState::Running) {
+            return Vec::new();
+        }
+        let mut runs = self.backend().lost_quiet_runs(&active_rows(selection)).await;
+        runs.retain(|run| node.is_none() || *node == run.session.as_deref().and_then(node_of));
+        runs
+    }
+}
+
+/// The selection as a filter for [`Ledger::list_active`](crate::store::Ledger::list_active).
+fn active_rows(selection: &Selection) -> Filter {
+    let (states, sleeping) = (Vec::new(), None);
+    Filter { states, sleeping, with_note: false, without_queued: false, ..selection.filter() }
 }
 
 fn count(kind: &Kind, state: TaskState, runs: usize) -> OwnCount {

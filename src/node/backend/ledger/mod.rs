@@ -466,6 +466,11 @@ impl Inspection for LedgerBackend {
         let sessions: Vec<_> = on.iter().map(|it| it.session.name.clone()).collect();
         Ok(self.0.client.list_active(&sessions, filter).await?)
     }
+
+    async fn lost_quiet_runs(&self, filter: &Filter) -> Vec<Summary> {
+        let runs = timeout(ANSWER_TIMEOUT, self.read_lost_quiet_runs(filter)).await;
+        runs.ok().flatten().unwrap_or_default()
+    }
 }
 
 impl LedgerBackend {

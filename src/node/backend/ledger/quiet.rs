@@ -1,4 +1,4 @@
-//! Brings the peers' quiet runs into this node's registry, for the calls that must not miss them (Rule 30).
+//! Finds the peers' quiet runs, for the calls that must not miss them (Rule 30).
 
 use std::time::Duration;
 
@@ -8,11 +8,15 @@ use super::LedgerBackend;
 use crate::node::wire::question::Question;
 use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
-use crate::store::Summary;
+use crate::rules::io::Gone;
+use crate::rules::rows::BEAT_INTERVAL;
 use crate::store::client::session_of;
+use crate::store::{Filter, Order, Session, Summary};
 
 /// A stalled peer delays a call by this much. Its runs arrive when it has caught up.
 const REVEAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most rows that are searched for the quiet runs of stopped peers, newest first.
+const MAX_SEARCHED_ROWS: usize = 10_000;
 
 impl LedgerBackend {
     /// Asks all peers for their quiet runs, or for `only` this one if its row has a node and gossip does not.
@@ -36,5 +40,30 @@ impl LedgerBackend {
             node.read(|_| ()).await.ok()
         };
         let _ = timeout(REVEAL_TIMEOUT, fetch).await;
+    }
+
+    /// Reads the quiet runs of the peers that have died or missed a heartbeat. Only their rows show
+    /// them, until the store evicts those peers.
+    pub(super) async fn read_lost_quiet_runs(&self, filter: &Filter) -> Option<Vec<Summary>> {
+        let client = &self.0.client;
+        if client.trouble().is_some() {
+            return None;
+        }
+        let mut sessions = client.sessions().await.ok()?;
+        let stopped = self.0.node.read(move |control| {
+            sessions.retain(|Session { name, silent_for, .. }| {
+                let peer = session_of(name).and_then(|it| control.machine().members().get(&it));
+                peer.is_some_and(|peer| {
+                    matches!(peer.gone, Some((Gone::Dead, _))) || *silent_for >= BEAT_INTERVAL * 2
+                })
+            });
+            Vec::from_iter(sessions.into_iter().map(|it| it.name))
+        });
+        let stopped = stopped.await.ok().filter(|it| !it.is_empty())?;
+        let (order, limit) = (Order::Created, MAX_SEARCHED_ROWS);
+        let newest = Filter { order, descending: true, limit, ..filter.clone() };
+        let mut runs = client.list_active(&stopped, &newest).await.ok()?.runs;
+        runs.retain(|row| self.0.active_run(&row.name) != Some(row.run));
+        Some(runs)
     }
 }

@@ -130,8 +130,11 @@ impl Control {
             ),
             Status::Active => Why::calm(
                 "in_store",
-                "is assigned to a node in the store, and gossip has not reported it yet; if that \
-                 node is gone, the task resumes once the node is declared dead",
+                format!(
+                    "is assigned to {} in the store, and gossip has not reported it yet; if that \
+                     node is gone, the task resumes once the node is declared dead",
+                    session.as_deref().and_then(node_of).as_ref().map_or("a node", NodeId::as_str)
+                ),
             ),
             Status::Paused => Why::calm("paused", "is paused, and keeps its state")
                 .advise("resume the task")

@@ -152,6 +152,12 @@ impl Plant {
         counts
     }
 
+    /// The tasks on the first screen that have not finished.
+    async fn count_open(&self) -> usize {
+        let tasks = self.web.overview().await.unwrap().tasks.into_iter();
+        tasks.filter(|(state, _)| state != "finished").map(|(_, count)| count).sum()
+    }
+
     fn worker(&self, id: &str) -> &Node {
         self.workers.iter().find(|it| it.session().node.as_str() == id).unwrap()
     }
@@ -235,20 +241,56 @@ async fn workers_keep_the_short_jobs_of_a_backlog_and_share_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn poison_job_ends_three_processes_although_no_peer_saw_the_first() {
-    let plant = Plant::new(5).await;
-    plant.start_quietly("t", 3_600_000).await;
-    for crash in 0..3 {
-        let began = async {
-            while plant.nodes_of("t").len() <= crash {
-                sleep(MS * 5).await;
-            }
-        };
-        timeout(MS * 30_000, began).await.unwrap();
-        plant.worker(&plant.nodes_of("t")[crash]).close().await;
+async fn poison_job_is_contained_although_no_peer_saw_its_first_crash() {
+    // Only a poll's claim shows that crash, and a poll claims no run with a limit key.
+    for (how, crashes) in [(Enqueue::default(), 3), (keyed(9), 4)] {
+        let plant = Plant::new(5).await;
+        plant.web.enqueue::<Job>("t", Does::Work { ms: 3_600_000 }, how).await.unwrap();
+        sleep(MS * 30).await;
+        assert_eq!(plant.web.whereis("t"), None);
+        for crash in 0..crashes {
+            let began = async {
+                while plant.nodes_of("t").len() <= crash {
+                    sleep(MS * 5).await;
+                }
+            };
+            timeout(MS * 30_000, began).await.unwrap();
+            plant.worker(&plant.nodes_of("t")[crash]).close().await;
+        }
+        until_reason(&plant.web, "t", "quarantined").await;
+        assert_eq!(plant.nodes_of("t").len(), crashes);
     }
-    until_reason(&plant.web, "t", "quarantined").await;
-    assert_eq!(plant.nodes_of("t").len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn console_shows_the_quiet_runs_of_a_worker_that_has_crashed() {
+    let plant = Plant::new(2).await;
+    plant.enqueue_all("known", 10, 60_000, &Enqueue::default()).await;
+    sleep(MS * 500 + QUIET_PERIOD).await;
+    plant.show_short_jobs("again").await;
+    plant.enqueue_all("t", 40, 60_000, &Enqueue::default()).await;
+    sleep(MS * 300).await;
+    assert_eq!(plant.web.list("t/"), []);
+    plant.worker("w0").close().await;
+    let query = TaskQuery { prefix: "t/".into(), ..TaskQuery::default() };
+    for _ in 0..12 {
+        sleep(MS * 210).await;
+        assert_eq!(plant.count_open().await, 50);
+        let page = plant.web.tasks(&query).await.unwrap();
+        assert_eq!((page.total, page.tasks.len()), (40, 40));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pausing_job_counts_once() {
+    let plant = Plant::new(1).await;
+    plant.start_quietly("t", 60_000).await.pause().await.unwrap();
+    for _ in 0..3 {
+        sleep(MS * 300).await;
+        assert_eq!(plant.count_open().await, 1);
+    }
+    sleep(MS * 60_000).await;
+    assert_eq!(plant.web.overview().await.unwrap().tasks["paused"], 1);
 }
 
 #[tokio::test(start_paused = true)]
