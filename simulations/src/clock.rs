@@ -5,6 +5,7 @@
 mod linux;
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use handover::{Clock, Time};
 
@@ -46,6 +47,28 @@ impl Clock for SimClock {
         cpu::spend(Work::Event);
         let Clocks { now, wall_off_ms, .. } = shown();
         wall_ms(now, wall_off_ms)
+    }
+}
+
+/// The clock of the store: the latest time of the world at which it was read. Machines run each tick one after the
+/// other, so the asking machine's own time can be earlier than that.
+#[derive(Debug, Default)]
+pub(crate) struct StoreClock(AtomicU64);
+
+impl StoreClock {
+    pub(crate) fn read(&self) -> Nanos {
+        let now = machine::clocks().map(|clocks| clocks.now).or(NOW.get()).unwrap_or(0);
+        self.0.fetch_max(now, Ordering::Relaxed).max(now)
+    }
+}
+
+impl Clock for StoreClock {
+    fn boot(&self) -> Time {
+        Time::from_micros(UPTIME_US + self.read() / 1_000)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        wall_ms(self.read(), 0)
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use crate::fabric::Nanos;
+use crate::clock::StoreClock;
 use crate::machine;
 
 /// A retention from this length on is not shortened. The end of a declared task has one.
@@ -56,6 +56,7 @@ impl Default for Wire {
 #[derive(Debug)]
 pub(crate) struct Database {
     records: MemoryStore,
+    clock: Arc<StoreClock>,
     state: Mutex<State>,
 }
 
@@ -68,8 +69,6 @@ struct State {
     accepted: BTreeMap<String, Vec<Fence>>,
     /// The requests about each task, and the polls of each host.
     rates: BTreeMap<String, Traffic>,
-    /// The latest time of the world at which it has served a request.
-    served: Nanos,
     failovers: u32,
 }
 
@@ -82,9 +81,10 @@ struct Traffic {
 
 impl Database {
     pub(crate) fn new(wire: Wire) -> Arc<Self> {
-        let (away, accepted, rates, served) = Default::default();
-        let state = State { wire, away, accepted, rates, served, failovers: 0 };
-        Arc::new(Self { records: MemoryStore::default(), state: Mutex::new(state) })
+        let (away, accepted, rates) = Default::default();
+        let state = Mutex::new(State { wire, away, accepted, rates, failovers: 0 });
+        let clock = Arc::<StoreClock>::default();
+        Arc::new(Self { records: MemoryStore::with_clock(clock.clone()), clock, state })
     }
 
     pub(crate) fn wire(&self) -> Wire {
@@ -154,10 +154,8 @@ impl Database {
     /// Notes that a request is served, and returns the least delay of its answer. Machines run each
     /// tick one after the other, so the answer can show what another machine does later in the tick.
     fn serve(&self) -> Duration {
-        let Some(clocks) = machine::clocks() else { return Duration::ZERO };
-        let mut state = self.lock();
-        state.served = state.served.max(clocks.now);
-        Duration::from_nanos(state.served - clocks.now)
+        let delay = machine::clocks().map(|clocks| self.clock.read() - clocks.now);
+        Duration::from_nanos(delay.unwrap_or(0))
     }
 
     async fn write(
@@ -506,6 +504,23 @@ mod tests {
             answered.try_recv().unwrap()
         });
         assert!(first <= second, "answered at {first} ns, and then at {second} ns");
+    }
+
+    #[test]
+    fn the_clock_of_the_store_runs_within_a_tick() {
+        let database = Database::new(Wire { delay_ms: 0, ..Wire::default() });
+        let connection = Connection { database, host: String::new() };
+        let (mut machine, (sender, delays)) = (Machine::new("n", 1, 0), mpsc::channel());
+        machine.run(async move {
+            for _ in 0..2 {
+                let key = Name::new("key").unwrap();
+                let permits = connection.reserve(&key, Rate::per_second(10), 1).await.unwrap();
+                sender.send(permits.delay.as_millis()).unwrap();
+                sleep(Duration::from_millis(9)).await;
+            }
+        });
+        machine.turn(0, Duration::from_millis(20));
+        assert_eq!(Vec::from_iter(delays.try_iter()), [0, 91]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -119,6 +119,7 @@ async fn send(node: &Node, command: Command) -> anyhow::Result<()> {
 
 impl Model {
     fn calls_provider(&mut self, name: &str) {
+        tracing::debug!(target: "simulations::workload", name, "calls the provider");
         let (now, excuse) = (self.now(), self.fault_excuse(GOSSIP));
         let Provider { in_force, calls: [before_last, last], .. } = self.provider;
         (self.provider.calls, self.provider.owed) = ([last, Some(now)], None);
