@@ -135,18 +135,19 @@ impl Node {
         if counts.iter().all(|it| it.state != State::Paused) {
             return Ok(());
         }
-        let registry = self.local().board.registry.clone();
+        let mut running = Vec::new();
+        self.registry().scan(|it| {
+            if it.state == TaskState::Running && self.backend().has_row(it) {
+                running.push((it.name.clone(), it.run));
+            }
+        });
         let pausing = self.local().read(move |control| {
-            let (machine, mut kinds) = (control.machine(), Vec::new());
-            registry.scan(|it| {
-                if it.in_store
-                    && it.state == TaskState::Running
-                    && machine.run_with_command(&it.name, RunCommand::Pause) == Some(it.run)
-                {
-                    kinds.extend(machine.kind_of(&it.name, it.run).cloned());
-                }
+            let machine = control.machine();
+            running.retain(|(name, run)| {
+                machine.run_with_command(name, RunCommand::Pause) == Some(*run)
             });
-            kinds
+            let kinds = running.iter().filter_map(|(name, run)| machine.kind_of(name, *run));
+            Vec::from_iter(kinds.cloned())
         });
         let pausing = pausing.await?;
         for count in counts.iter_mut().filter(|it| it.state == State::Paused) {
