@@ -167,8 +167,8 @@ impl Model {
         event.is_doubtful |= is_lax;
         event.is_promised |= !event.is_doubtful;
         digest.sends.remove(&send);
-        // Each new event begins the quiet time again.
-        digest.owed.take_if(|_| event.mailed.is_none());
+        // Each new event begins the quiet time again. A repeated one is new if a fault has lost its key.
+        digest.owed.take_if(|_| event.mailed.is_none() || event.is_doubtful);
     }
 
     /// A run's last step begins. It may repeat, with the same events.
@@ -227,6 +227,36 @@ impl Model {
                 let (missing, unsent) = (digest.first_missing(), digest.sends.len());
                 format!("has not read the event {missing:?}, and has not accepted {unsent} sends")
             });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::FaultKind::{Crash, Failover};
+    use crate::workload::tests::History;
+
+    #[test]
+    fn a_repeated_event_prolongs_the_quiet_time_only_if_its_key_may_be_lost() {
+        for (fault, is_allowed) in [(Failover, true), (Crash, false)] {
+            let mut history = History::new(fault, true);
+            let events = vec![Event::default(); 2];
+            let digest = Digest { quiet: 12 * SECOND, events, ..Digest::default() };
+            history.model.digests.0.insert("digest".to_owned(), digest);
+            for second in 99..170 {
+                let model = &mut history.at(second).model;
+                match second {
+                    99 | 141 | 152 => {
+                        let event = usize::from(second == 141);
+                        model.event_sent("digest", event);
+                        model.event_accepted("digest", (0, event));
+                    }
+                    140 => model.mails("digest", Uuid::nil(), &[0]),
+                    _ => model.check_digests(second > 140),
+                }
+            }
+            history.assert_verdict(is_allowed, "has had the unread event 1");
         }
     }
 }
