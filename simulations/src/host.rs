@@ -189,7 +189,10 @@ impl Site {
     ) -> Self {
         let address_of = |host: String| addresses.get(&host).copied();
         let first_hosts = (1..=scenario.nodes).map(|number| format!("n{number}"));
-        let workload = |settings| Arc::new(Workload::new(settings, scenario, fabric.clone()));
+        let database = Database::new(scenario.store);
+        let workload = |settings| {
+            Arc::new(Workload::new(settings, scenario, fabric.clone(), database.clone()))
+        };
         Self {
             workload: scenario.workload.map(workload),
             fabric,
@@ -200,7 +203,7 @@ impl Site {
             holding: scenario.names,
             locking: scenario.locks,
             mode: scenario.mode,
-            database: Database::new(scenario.store),
+            database,
             timing: scenario.timing(),
             voters: scenario.names().into_iter().take(scenario.voters).collect(),
             replicas: scenario.replicas,

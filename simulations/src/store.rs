@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use crate::clock::StoreClock;
+use crate::fabric::Nanos;
 use crate::machine;
 
 /// A retention from this length on is not shortened. The end of a declared task has one.
@@ -69,6 +70,8 @@ struct State {
     accepted: BTreeMap<String, Vec<Fence>>,
     /// The requests about each task, and the polls of each host.
     rates: BTreeMap<String, Traffic>,
+    /// When the wire last lost a call of each host.
+    losses: BTreeMap<String, Nanos>,
     failovers: u32,
 }
 
@@ -81,8 +84,8 @@ struct Traffic {
 
 impl Database {
     pub(crate) fn new(wire: Wire) -> Arc<Self> {
-        let (away, accepted, rates) = Default::default();
-        let state = Mutex::new(State { wire, away, accepted, rates, failovers: 0 });
+        let (away, accepted, rates, losses) = Default::default();
+        let state = Mutex::new(State { wire, away, accepted, rates, losses, failovers: 0 });
         let clock = Arc::<StoreClock>::default();
         Arc::new(Self { records: MemoryStore::with_clock(clock.clone()), clock, state })
     }
@@ -138,6 +141,11 @@ impl Database {
     /// For each task, and for the polls of each host: the second with the most requests, and their number.
     pub(crate) fn busiest_seconds(&self) -> BTreeMap<String, (u64, u32)> {
         self.lock().rates.iter().map(|(subject, rate)| (subject.clone(), rate.busiest)).collect()
+    }
+
+    /// When the wire last lost a call of this host.
+    pub(crate) fn last_loss(&self, host: &str) -> Option<Nanos> {
+        self.lock().losses.get(host).copied()
     }
 
     /// Counts a request that a node sends, whether or not it arrives.
@@ -261,6 +269,8 @@ impl Connection {
                 });
             }
         }
+        let now = machine::clocks().map_or(0, |clocks| clocks.now);
+        self.database.lock().losses.insert(self.host.clone(), now);
         Err(StoreError::new(LOST))
     }
 }

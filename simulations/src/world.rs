@@ -439,7 +439,7 @@ impl<'a> World<'a> {
         let mut verdict = verdict::judge(&record, &holders, &around);
         verdict::judge_consumers(&mut verdict, &readers, self.scenario, &around);
         let workload = self.site.workload.as_ref();
-        let scripted = workload.map_or(0, |it| it.conclude(&self.site.database, &mut verdict));
+        let scripted = workload.map_or(0, |it| it.conclude(&mut verdict));
         Outcome {
             seed: self.seed,
             fingerprint,

@@ -286,7 +286,8 @@ impl JobRequest {
                 let asked = workload.model().now();
                 let info = node.task(name).info().await;
                 tracing::trace!(target: "simulations::workload", name, why = ?info.as_ref().map(|it| &it.why.text), "asked");
-                let has_finished = workload.model().described(name, asked, &info);
+                let last_loss = workload.database.last_loss(node.session().node.as_str());
+                let has_finished = workload.model().described(name, asked, last_loss, &info);
                 if has_finished {
                     let output = handle.output().await;
                     workload.model().output(name, &output);

@@ -112,6 +112,7 @@ impl Settings {
 pub(crate) struct Workload {
     settings: Settings,
     fabric: Arc<Fabric>,
+    database: Arc<Database>,
     planted: Option<Planted>,
     /// Only the processes that start from this time on have the store.
     store_added: Option<Nanos>,
@@ -120,7 +121,12 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn new(settings: Settings, scenario: &Scenario, fabric: Arc<Fabric>) -> Self {
+    pub(crate) fn new(
+        settings: Settings,
+        scenario: &Scenario,
+        fabric: Arc<Fabric>,
+        database: Arc<Database>,
+    ) -> Self {
         let timing = scenario.timing();
         let store_added = Some(scenario.store.added_s * SECOND).filter(|at| *at > 0);
         let has_store = scenario.mode == Mode::External && store_added.is_none();
@@ -138,6 +144,7 @@ impl Workload {
         Self {
             settings,
             fabric,
+            database,
             planted: scenario.planted,
             store_added,
             model,
@@ -280,10 +287,10 @@ impl Workload {
     }
 
     /// Adds the model's findings to a verdict. Returns the number of steps.
-    pub(crate) fn conclude(&self, database: &Database, verdict: &mut Verdict) -> u64 {
+    pub(crate) fn conclude(&self, verdict: &mut Verdict) -> u64 {
         let mut model = self.model();
         model.check_settled();
-        for (subject, (second, requests)) in database.busiest_seconds() {
+        for (subject, (second, requests)) in self.database.busiest_seconds() {
             let most = REQUESTS_PER_SECOND + model.rooms.requests_for_messages(&subject);
             // An import also writes each of the task's signals and keys.
             let excuse = Excuse::Importing.when(

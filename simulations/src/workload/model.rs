@@ -617,10 +617,12 @@ impl Model {
     }
 
     /// The answer to a `why` that was asked at `asked`. Returns whether the task has newly finished.
+    /// `last_loss` is when the asked node last lost a call to the store.
     pub(super) fn described(
         &mut self,
         name: &str,
         asked: Nanos,
+        last_loss: Option<Nanos>,
         info: &Result<TaskInfo, HandleError>,
     ) -> bool {
         if !self.health.is_calm_since(asked) || info.as_ref().is_err_and(is_lost_request) {
@@ -633,7 +635,7 @@ impl Model {
             self.tasks.remove(name);
             return false;
         }
-        self.check_why(name, asked, info);
+        self.check_why(name, asked, last_loss, info.as_ref().map(|info| &info.why));
         let (now, Ok(info), Some(task)) = (self.now(), info, self.tasks.get_mut(name)) else {
             return false;
         };

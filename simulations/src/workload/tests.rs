@@ -262,3 +262,35 @@ fn a_place_of_a_limit_is_seen_although_it_is_free_for_less_than_a_second() {
     history.step("first", "run", Exit::Done).step("second", "run", NAP).at(22);
     assert_eq!(history.model.watches["third"].maybe_unlimited, 20 * SECOND);
 }
+
+#[test]
+fn a_start_may_take_twice_as_long_only_in_an_import() {
+    for (submitted, started, is_allowed) in
+        [(20, 38, true), (20, 42, false), (40, 48, true), (40, 58, false)]
+    {
+        let mut history = History::new(Cut, true);
+        history.model.import = 10 * SECOND..35 * SECOND;
+        history.at(submitted).submit(JOB, Job::default());
+        history.at(started).assert_verdict(is_allowed, "has waited for its start");
+    }
+}
+
+#[test]
+fn why_may_miss_the_pause_of_a_sleeper_only_just_after_a_lost_request() {
+    let why = r#"{"reason": "waits_for_store", "text": "", "needs_you": false}"#;
+    let why = serde_json::from_str(why).unwrap();
+    for (exit, last_loss, is_allowed) in [
+        (NAP, Some(49), true),
+        (NAP, Some(48), false),
+        (NAP, None, false),
+        (Exit::Next, Some(49), false),
+    ] {
+        let mut history = History::new(Cut, true);
+        history.at(10).submit(JOB, queued()).step(JOB, "run", exit);
+        history.model.command_sent(JOB, Command::Pause);
+        history.model.command_answered(JOB, Command::Pause, &Ok(()));
+        let last_loss = last_loss.map(|second| second * SECOND);
+        history.at(50).model.check_why(JOB, 50 * SECOND, last_loss, Ok(&why));
+        history.assert_verdict(is_allowed, "is Paused, so one of");
+    }
+}

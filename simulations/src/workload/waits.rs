@@ -70,7 +70,14 @@ impl Model {
             }
             self.note_limit(watch, task);
             if let Some(((invariant, what), since)) = owed.zip(watch.owed) {
-                self.findings.check(invariant, name, now < since + PATIENCE, || {
+                // Calls wait for a part of an import, and then compete for the slots (Rule 43).
+                let excuse = Excuse::Importing.when(
+                    phase == Phase::Unstarted
+                        && self.cluster.has_store
+                        && since < self.import.end
+                        && (since + PATIENCE..since + 2 * PATIENCE).contains(&now),
+                );
+                self.findings.check_unless(excuse, invariant, name, now < since + PATIENCE, || {
                     let (since, reason) = (seconds(since), &task.reason);
                     format!("has waited for {what} since {since}: {phase:?}, `why` says {reason:?}")
                 });

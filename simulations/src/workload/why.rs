@@ -1,12 +1,12 @@
 //! `why` names the true reason.
 
 use handover::HandleError;
-use handover::inspect::TaskInfo;
+use handover::inspect::{TaskInfo, Why};
 
 use super::facts::{Activity, Exit, Facts, Phase};
 use super::model::Model;
 use super::waits::Watch;
-use super::{GOSSIP, PATIENCE};
+use super::{GOSSIP, PATIENCE, SECOND};
 use crate::fabric::Nanos;
 use crate::verdict::{Excuse, Invariant};
 
@@ -19,7 +19,8 @@ impl Model {
         &mut self,
         name: &str,
         asked: Nanos,
-        info: &Result<TaskInfo, HandleError>,
+        last_loss: Option<Nanos>,
+        why: Result<&Why, &HandleError>,
     ) {
         let (Some(task), Some(watch)) = (self.tasks.get(name), self.watches.get(name)) else {
             return;
@@ -35,7 +36,7 @@ impl Model {
         if may_be_queued && !is_asleep && was_full {
             reasons.push("waits_for_slot");
         }
-        let reason = info.as_ref().ok().map(|info| info.why.reason.as_str());
+        let reason = why.ok().map(|why| why.reason.as_str());
         let is_true = reason.is_some_and(|reason| reasons.contains(&reason));
         let excuse = match reason.filter(|_| !is_true) {
             Some("waits_for_limit") => {
@@ -43,10 +44,15 @@ impl Model {
             }
             Some("moving") => Excuse::SpreadAfterRestart
                 .when(self.health.may_spread(asked) && phase != Phase::Unstarted),
+            // Only its row says that a sleeper which has just woken is paused.
+            Some("starting" | "waits_for_store") => Excuse::LostRequest.when(
+                matches!((&phase, &task.exit), (Phase::Paused, Some((Exit::Sleep(_), _))))
+                    && last_loss.is_some_and(|at| asked < at + 2 * SECOND),
+            ),
             _ => None,
         };
         self.findings.check_unless(excuse, Invariant::W5, name, is_true, || {
-            let said = info.as_ref().map(|info| (&info.why.reason, &info.why.text));
+            let said = why.map(|why| (&why.reason, &why.text));
             format!("is {phase:?}, so one of {reasons:?}, and `why` says {said:?}")
         });
     }
