@@ -158,8 +158,8 @@ impl Line {
     }
 
     const fn new(begin: Option<&'static str>) -> Self {
-        let (turn, progress) = (Semaphore::const_new(1), AtomicU64::new(0));
-        Self { turn, idle: Mutex::new(None), progress, begin }
+        let turn = Semaphore::const_new(1);
+        Self { turn, idle: Mutex::new(None), progress: AtomicU64::new(0), begin }
     }
 
     /// An error closes the connection, and so does dropping the future: the server may be gone, or be a standby by now.
