@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::fabric::Nanos;
 use crate::report::counted;
@@ -122,7 +122,7 @@ impl Picture {
         LANES_LEFT + offset * (LANES_RIGHT - LANES_LEFT) / length
     }
 
-    fn fault_marks(&self, fault: &Happening, x: impl Fn(Nanos) -> i64) -> Markup {
+    fn fault_marks(&self, fault: &Happening, x: impl Fn(Nanos) -> i64) -> Html {
         let start = x(fault.from);
         let end = fault.until.map(x).filter(|end| start < *end && *end < LANES_RIGHT);
         let mark = |x: i64, label: &str| {
@@ -137,7 +137,7 @@ impl Picture {
         }
     }
 
-    fn axis(&self) -> Markup {
+    fn axis(&self) -> Html {
         html! {
             line x1=(LANES_LEFT) x2=(LANES_RIGHT) y1=(AXIS) y2=(AXIS) stroke=(INK) {}
             @for second in (0..=self.until_s).step_by(self.tick_s as usize) {
@@ -150,7 +150,7 @@ impl Picture {
 }
 
 /// Draws a line while the node's process lives, and a bar while it runs the task.
-fn lane(row: i64, host: &str, run: &Outcome, x: impl Fn(Nanos) -> i64) -> Markup {
+fn lane(row: i64, host: &str, run: &Outcome, x: impl Fn(Nanos) -> i64) -> Html {
     let y = LANES_TOP + row * LANE_HEIGHT + LANE_HEIGHT / 2;
     let timeline = &run.timeline;
     html! {
@@ -164,7 +164,7 @@ fn lane(row: i64, host: &str, run: &Outcome, x: impl Fn(Nanos) -> i64) -> Markup
     }
 }
 
-fn legend(x: i64, colour: &str, label: &str) -> Markup {
+fn legend(x: i64, colour: &str, label: &str) -> Html {
     html! {
         rect x=(x) y=(AXIS + 38) width="14" height="14" fill=(colour) {}
         text x=(x + 20) y=(AXIS + 50) { (label) }

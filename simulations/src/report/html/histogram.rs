@@ -1,6 +1,6 @@
 //! How durations are spread: bars over a logarithmic axis.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::fabric::Nanos;
 
@@ -14,7 +14,7 @@ const MARKS: [(f64, &str); 6] =
     [(1.0, "1 ms"), (10.0, "10"), (100.0, "100"), (1e3, "1 s"), (10e3, "10 s"), (100e3, "100 s")];
 
 /// Draws all durations.
-pub(super) fn draw(title: &str, durations: &[Nanos]) -> Markup {
+pub(super) fn draw(title: &str, durations: &[Nanos]) -> Html {
     let mut counts = [0u64; BARS];
     for duration in durations {
         if let Some(count) = counts.get_mut(bar(*duration)) {

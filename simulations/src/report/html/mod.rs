@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use self::picture::Picture;
 use super::{Durations, Report, Spread};
@@ -47,7 +47,7 @@ pub(crate) fn save(sections: &[Section], path: &Path) -> Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn page(sections: &[Section]) -> Markup {
+fn page(sections: &[Section]) -> Html {
     let reports = || sections.iter().map(|section| &section.report);
     let hours = reports().map(|report| report.simulated_s).sum::<f64>() / 3600.0;
     let runs: u64 = reports().map(|report| report.runs).sum();
@@ -59,7 +59,7 @@ fn page(sections: &[Section]) -> Markup {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { "handover: simulated clusters" }
-                style { (PreEscaped(include_str!("style.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("style.css"))) }
             }
             body {
                 h1 { "handover: simulated clusters" }
@@ -80,7 +80,7 @@ fn page(sections: &[Section]) -> Markup {
     }
 }
 
-fn summary(sections: &[Section]) -> Markup {
+fn summary(sections: &[Section]) -> Html {
     html! {
         div.wide { table {
             thead {
@@ -116,7 +116,7 @@ fn summary(sections: &[Section]) -> Markup {
     }
 }
 
-fn cells(spread: &Spread, of: &[fn(&Spread) -> f64], digits: usize) -> Markup {
+fn cells(spread: &Spread, of: &[fn(&Spread) -> f64], digits: usize) -> Html {
     html! {
         @for value in of {
             @if spread.count > 0 { td { (format!("{:.digits$}", value(spread))) } }
@@ -126,7 +126,7 @@ fn cells(spread: &Spread, of: &[fn(&Spread) -> f64], digits: usize) -> Markup {
 }
 
 /// Every invariant in every scenario.
-fn invariants(sections: &[Section]) -> Markup {
+fn invariants(sections: &[Section]) -> Html {
     html! {
         div.wide { table.checks {
             thead { tr { th {} @for what in Invariant::ALL { th { div { (what.to_string()) } } } } }
@@ -148,7 +148,7 @@ fn invariants(sections: &[Section]) -> Markup {
     }
 }
 
-fn legend() -> Markup {
+fn legend() -> Html {
     html! {
         p.legend {
             "Each task has a row, in the colour of the node that runs it. "
@@ -161,7 +161,7 @@ fn legend() -> Markup {
     }
 }
 
-fn scenario(section: &Section) -> Markup {
+fn scenario(section: &Section) -> Html {
     let Section { report, durations, pictures } = section;
     html! {
         section id=(report.scenario) {

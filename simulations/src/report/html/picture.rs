@@ -1,6 +1,6 @@
 //! A run as a picture: who ran what when, beside the faults.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::fabric::Nanos;
 use crate::observer::Span;
@@ -44,7 +44,7 @@ impl Picture {
         }
     }
 
-    pub(super) fn draw(&self, open: bool) -> Markup {
+    pub(super) fn draw(&self, open: bool) -> Html {
         html! {
             details open[open] {
                 summary {
@@ -58,7 +58,7 @@ impl Picture {
         }
     }
 
-    fn rows(&self) -> Markup {
+    fn rows(&self) -> Html {
         let (hosts, tasks, faults) = (self.hosts(), self.tasks(), self.labels());
         let faults = faults.len() as f64;
         let [nodes_at, tasks_at] =
@@ -128,15 +128,7 @@ impl Picture {
         LABELS + (WIDTH - LABELS) * (at as f64 / whole).min(1.0)
     }
 
-    fn bar(
-        &self,
-        class: &str,
-        y: f64,
-        height: f64,
-        from: Nanos,
-        until: Nanos,
-        what: &str,
-    ) -> Markup {
+    fn bar(&self, class: &str, y: f64, height: f64, from: Nanos, until: Nanos, what: &str) -> Html {
         let (x, to) = (self.x(from), self.x(until));
         html! {
             rect class=(class) x=(format!("{x:.1}")) y=(y) width=(format!("{:.1}", (to - x).max(1.0))) height=(height) {
@@ -146,7 +138,7 @@ impl Picture {
     }
 
     /// The time, in minutes, and where faults end.
-    fn axis(&self, height: f64) -> Markup {
+    fn axis(&self, height: f64) -> Html {
         let minutes = self.timeline.end / 60_000_000_000;
         let each = (minutes / 20).max(1);
         html! {
@@ -174,7 +166,7 @@ impl Picture {
     }
 
     /// Each fault in the row of its kind, and as a shade over everything.
-    fn faults(&self, height: f64) -> Markup {
+    fn faults(&self, height: f64) -> Html {
         let mut rows: Vec<Option<String>> = self.labels().into_iter().map(Some).collect();
         let labels = self.labels();
         html! {
@@ -198,7 +190,7 @@ impl Picture {
     }
 
     /// Each overlap beside its bound.
-    fn pairs(&self) -> Markup {
+    fn pairs(&self) -> Html {
         if self.overlaps.is_empty() {
             return html! {};
         }
