@@ -162,5 +162,5 @@ pub(super) async fn await_earlier_casts(office: &Office, name: &Name, on: &Sessi
         }
     });
     let _ = timeout(ORDERING_TIMEOUT, followed).await;
-    office.forget_holder(name, &earlier);
+    office.note_followed(name, &earlier, on);
 }

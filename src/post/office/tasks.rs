@@ -197,11 +197,13 @@ impl Office {
         casts.get(name).map(|(to, _)| to).filter(|to| *to != on).cloned()
     }
 
-    /// That node holds none any more.
-    pub(crate) fn forget_holder(&self, name: &Name, holder: &SessionId) {
+    /// That node has passed them `on`, where they may still be unread at the task's next move.
+    pub(crate) fn note_followed(&self, name: &Name, holder: &SessionId, on: &SessionId) {
         let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
-        if casts.get(name).is_some_and(|(to, _)| to == holder) {
-            casts.remove(name);
+        match casts.get_mut(name).filter(|(to, _)| to == holder) {
+            Some((to, at)) if at.elapsed() < LAST_CAST_TTL => to.clone_from(on),
+            Some(_) => drop(casts.remove(name)),
+            None => {}
         }
     }
 

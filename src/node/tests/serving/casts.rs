@@ -225,3 +225,28 @@ async fn a_cast_that_has_waited_for_earlier_casts_goes_to_the_present_owner() {
     cast.await.unwrap().unwrap();
     assert_eq!(hotel.read().await, [1, 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_does_not_overtake_those_that_have_moved_twice() {
+    let hotel = Hotel::new(false).await;
+    let last = ready(Hotel::node("last", Some(&hotel.web), None).task(Room)).await;
+    hotel.open_on(&hotel.hosts[0]).await;
+    let room = last.get::<Room>("room");
+    until("the sender knows the room", || runs_on(&room, &hotel.hosts[0])).await;
+    for number in 0..20 {
+        room.cast(Ask::Slow(number, 300)).await.unwrap();
+    }
+    move_room(&room, &hotel.hosts[1]).await;
+    // This call waits until the casts have left the first node, and then behind them.
+    room.ask::<_, Vec<u64>>(Ask::Read).timeout(Duration::from_millis(200)).await.unwrap_err();
+
+    let cast_on_arrival = async {
+        let mut changes = last.registry().changes_of(&room.name().unwrap());
+        while !runs_on(&room, &last) {
+            changes.next().await.unwrap();
+        }
+        room.cast(Ask::Write(20)).await.unwrap();
+    };
+    tokio::join!(move_room(&room, &last), cast_on_arrival);
+    assert_eq!(hotel.read().await, Vec::from_iter(0..=20));
+}
