@@ -55,6 +55,9 @@ pub struct StoredDeaths {
     /// The failed attempts, if the task waits for its next attempt.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub failed_attempts: Option<Box<FailedAttempts>>,
+    /// The epoch of the failure that a retry has revoked, for a run without a checkpoint or a row that could say so.
+    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+    pub retried_epoch: Option<Epoch>,
 }
 
 /// The process that was running a task when the record was written.

@@ -92,7 +92,7 @@ impl Task {
                 .filter(|top| top.session == env.config.me)
                 .and_then(|top| top.failed_attempts.clone())
                 .or_else(|| self.last_backoff(spec.run)),
-            retried_epoch: self.claims.retried_epoch(spec.run),
+            retried_epoch: self.last_retried_epoch(spec.run),
             is_declared: top.is_some_and(|top| top.is_declared) || env.declares(&spec),
         };
         let until = env.now.at + env.answer_timeout(env.config.timing.convergence());

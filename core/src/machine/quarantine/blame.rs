@@ -18,6 +18,7 @@ use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::members::Peer;
 use crate::message::Testimony;
+use crate::mode::Mode;
 use crate::planted::{Bug, planted};
 use crate::stored::{RunningProcess, StoredDeaths, StoredRun};
 use crate::time::Time;
@@ -35,6 +36,8 @@ pub(crate) struct Blame {
     pub(crate) interrupted_step: Option<Box<(RunId, InterruptedStep)>>,
     /// The run's failed attempts in this node's previous process.
     pub(crate) failed_attempts: Option<Box<(RunId, FailedAttempts)>>,
+    /// The failure that a retry revoked in this node's previous process.
+    retried_epoch: Option<Box<(RunId, Epoch)>>,
 }
 
 impl Task {
@@ -130,6 +133,12 @@ impl Task {
         stored.map(|(_, deaths)| deaths.clone()).unwrap_or_default()
     }
 
+    /// The epoch of the run's last retried failure, according to all known claims and the disk.
+    pub(crate) fn last_retried_epoch(&self, run: RunId) -> Option<Epoch> {
+        let stored = self.blame.retried_epoch.as_deref().filter(|(of, _)| *of == run);
+        self.claims.retried_epoch(run).max(stored.map(|(_, epoch)| *epoch))
+    }
+
     /// Loads a run's crash record from the disk, and adds the crash of this node's previous process if it ran the task.
     pub(crate) fn load_deaths(&mut self, env: &Env, run: &StoredRun, isolated_task: Option<&Name>) {
         if let Some(interrupted) = run.deaths.interrupted_step.filter(|_| run.end.is_none()) {
@@ -137,6 +146,11 @@ impl Task {
         }
         if let Some(failed) = run.deaths.failed_attempts.as_deref().filter(|_| run.end.is_none()) {
             self.blame.failed_attempts = Some(Box::new((run.spec.run, failed.clone())));
+        }
+        let is_unsaved = run.end.is_none() && run.checkpoints.is_empty();
+        if let Some(epoch) = run.deaths.retried_epoch.filter(|_| is_unsaved) {
+            self.claims.raise_epoch(epoch);
+            self.blame.retried_epoch = Some(Box::new((run.spec.run, epoch)));
         }
         let mut deaths = run.deaths.earlier.clone().with_isolated_retry(false);
         if let Some(running) = env.previous_process_of(run) {
@@ -238,11 +252,13 @@ impl Env {
             }
         });
         let failed = local.draft.failed_attempts.clone().filter(|failed| failed.delay.is_some());
+        let is_unsaved = !local.draft.checkpointed && local.draft.terms.mode != Mode::External;
         StoredDeaths {
             earlier: local.draft.deaths.clone(),
             running,
             interrupted_step: local.draft.interrupted_step,
             failed_attempts: failed,
+            retried_epoch: local.draft.retried_epoch.filter(|_| is_unsaved),
         }
     }
 

@@ -108,6 +108,29 @@ async fn a_failure_on_an_older_disk_does_not_undo_a_retry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_retried_run_without_a_checkpoint_waits_for_its_limit_after_a_restart() {
+    let recorder = Recorder::default();
+    let setup = Setup::disk().with_recorder(&recorder);
+    let mut cluster = Cluster::new(&["a"], &setup).await;
+    let node = &cluster.nodes[0];
+    let job = node.enqueue::<Recorder>("job", Does::FailThenRead, one_at_a_time()).await.unwrap();
+    job.output().await.unwrap_err();
+    node.enqueue::<Recorder>("blocker", Does::ReadAll, one_at_a_time()).await.unwrap();
+    sleep(SECOND).await;
+    job.retry().await.unwrap();
+    job.signal(NUMBER, 7).await.unwrap();
+    for _ in 0..2 {
+        cluster.stop(&["a"]).await;
+        cluster.start(&["a"], &setup).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(recorder.of("job"), [0]);
+    }
+    let node = &cluster.nodes[0];
+    node.get::<Recorder>("blocker").cancel().await.unwrap();
+    assert_eq!(timeout(SOON, node.get::<Recorder>("job").output()).await, Ok(Ok(7)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_earlier_end_does_not_answer_for_the_run_on_the_last_node() {
     let setup = Setup::disk().with_recorder(&Recorder::default());
     let mut cluster = Cluster::new(&["a", "b"], &setup).await;
