@@ -27,6 +27,8 @@ pub(crate) struct RareFacts {
     pub other_specs: BTreeMap<RunId, Spec>,
     /// The last commands that peers have sent here, so that a repetition is recognised.
     pub answered_commands: Vec<DesiredState>,
+    /// This node's gossip has a command for the name.
+    pub publishes_command: bool,
     /// The checkpoints that are being written, each with the older ones that it replaces in the checkpoint store. A
     /// checkpoint counts as a copy only once it is stored (invariant C5).
     pub pending_writes: LiteMap<CheckpointId, Vec<Header>>,
@@ -63,6 +65,7 @@ impl RareFacts {
         Self {
             other_specs: BTreeMap::new(),
             answered_commands: Vec::new(),
+            publishes_command: false,
             pending_writes: LiteMap::new(),
             pending_reads: BTreeSet::new(),
             retiring: None,
@@ -84,6 +87,7 @@ impl RareFacts {
         let Self {
             other_specs,
             answered_commands,
+            publishes_command,
             pending_writes: writing,
             pending_reads,
             retiring,
@@ -101,6 +105,7 @@ impl RareFacts {
         } = self;
         other_specs.is_empty()
             && answered_commands.is_empty()
+            && !publishes_command
             && writing.is_empty()
             && pending_reads.is_empty()
             && retiring.is_none()

@@ -508,6 +508,7 @@ impl Task {
             env.push(Action::RetractSpec(self.name.clone()));
         }
         if self.command.take().is_some() {
+            self.rare.publishes_command = false;
             env.push(Action::RetractDesired(self.name.clone()));
         }
         env.known.claims.forget(&mut self.claims);

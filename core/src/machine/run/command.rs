@@ -134,7 +134,7 @@ impl Task {
         }
         let command =
             DesiredState { name, run, version, writer, command: run_command, log, pauses, failure };
-        env.push(Action::PublishDesired(command.clone()));
+        self.publish_desired(env, command.clone());
         self.merge_command(env, command.clone());
         command
     }
@@ -209,8 +209,9 @@ impl Task {
         };
         if newer {
             // The name's first node in rendezvous order publishes the command too, in case the caller's node exits.
-            if env.is_home_of(&name) {
-                env.push(Action::PublishDesired(command.clone()));
+            // An outdated command would outlive this node in gossip, and perhaps its successor too.
+            if self.rare.publishes_command || env.is_home_of(&name) {
+                self.publish_desired(env, command.clone());
             }
             self.command = Some(Box::new(command));
             self.store_run_record(env);
@@ -220,9 +221,14 @@ impl Task {
 
     /// Publishes the command from the owner, which may outlive the caller's node and the name's home node.
     pub(crate) fn publish_command(&mut self, env: &mut Env) {
-        if let Some(command) = self.command.as_deref() {
-            env.push(Action::PublishDesired(command.clone()));
+        if let Some(command) = self.command.as_deref().cloned() {
+            self.publish_desired(env, command);
         }
+    }
+
+    pub(crate) fn publish_desired(&mut self, env: &mut Env, command: DesiredState) {
+        self.rare.publishes_command = true;
+        env.push(Action::PublishDesired(command));
     }
 
     /// Writes the run's spec, command and crash record to the disk, for a restart of all nodes (Rule 14).

@@ -6,7 +6,6 @@ use uuid::Uuid;
 
 use crate::claim::{DesiredState, RunCommand};
 use crate::ids::{Name, RunId};
-use crate::io::Action;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::message::Message;
@@ -52,8 +51,8 @@ impl Task {
             pauses,
             failure: None,
         };
-        env.push(Action::PublishDesired(command.clone()));
         let owner = holder.map(|it| it.session.clone());
+        self.publish_desired(env, command.clone());
         if let Some(owner) = owner.filter(|it| *it != env.config.me && !env.members.is_gone(it)) {
             // Do not send `Message::Command`: the owner would take it as new, and let it overrule a later command.
             env.send(&owner, Message::CommandReply { desired: command.clone() });

@@ -513,6 +513,16 @@ fn a_command_is_republished_by_the_home_of_its_name() {
     }
 }
 
+/// Nobody can retract what a node leaves behind. An old pause would stop the run once the others have forgotten its resume.
+#[test]
+fn a_node_that_has_published_a_pause_also_publishes_the_resume_of_another_node() {
+    let (mut world, owner, _, others) = (0..20).find_map(home_elsewhere).unwrap();
+    answer(&mut world, &others[0], RunCommand::Pause).unwrap();
+    answer(&mut world, &owner, RunCommand::Run).unwrap();
+    world.run_for(S * 3);
+    assert_eq!(world.published_command(&others[0], "a"), Some(RunCommand::Run));
+}
+
 /// The later of two commands wins, even if its caller did not know of the first.
 #[test]
 fn a_resume_right_after_a_pause_through_another_node_is_obeyed() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{World, name};
-use crate::claim::{Claim, Phase};
+use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::{Action, Notice};
 use crate::lease::Epoch;
@@ -95,6 +95,14 @@ impl World {
     pub(in super::super) fn publishes_nothing(&self, session: &SessionId) -> bool {
         let own = &self.nodes[session].gossip[session];
         own.claims.is_empty() && own.specs.is_empty() && own.desires.is_empty()
+    }
+
+    pub(in super::super) fn published_command(
+        &self,
+        by: &SessionId,
+        task: &str,
+    ) -> Option<RunCommand> {
+        Some(self.nodes[by].gossip[by].desires.get(&name(task))?.command)
     }
 
     /// The owner of a name, as one node sees it.
