@@ -209,7 +209,7 @@ impl Task {
         };
         if newer {
             // The name's first node in rendezvous order publishes the command too, in case the caller's node exits.
-            // An outdated command would outlive this node in gossip, and perhaps its successor too.
+            // So does a node that published an earlier one, which would otherwise stay in gossip after that node exits.
             if self.rare.publishes_command || env.is_home_of(&name) {
                 self.publish_desired(env, command.clone());
             }
