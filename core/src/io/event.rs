@@ -256,7 +256,8 @@ pub enum Event {
         epoch: Epoch,
         until: Option<Time>,
     },
-    /// The external store has let this node run a task that is blamed for a crash. None of its code has run here yet.
+    /// The external store has let this node run a task that was on standby, or is blamed for a crash. None of its code
+    /// has run here yet.
     RowGranted {
         name: Name,
     },

@@ -36,7 +36,7 @@ impl TaskLoop {
     pub(super) async fn claim(&mut self, hold: Arc<Hold>) -> Result<(), Unclaimed> {
         self.show(Some(Held::Store));
         hold.client().heartbeats.task_starts.notify_one();
-        let suspect = self.await_grant(&hold).await?;
+        let (suspect, has_stood_by) = self.await_grant(&hold).await?;
         if let Some(suspect) = suspect.filter(|_| hold.client().has_ledger()) {
             let (shared, len) = (Arc::clone(self.cx.shared()), self.line.kept_len());
             let turn =
@@ -55,8 +55,10 @@ impl TaskLoop {
         self.read_pauses(&hold).await?;
         self.check_cancel(&hold).await?;
         let Past { closely, proof, .. } = self.past;
-        if !proof.is_zero() {
+        if has_stood_by || !proof.is_zero() {
             self.wires.send(Event::RowGranted { name: self.spec.name.clone() }).await;
+        }
+        if !proof.is_zero() {
             let now = self.wires.now();
             self.line.commit_closely(now + closely, now + proof);
         }
@@ -67,8 +69,9 @@ impl TaskLoop {
         Ok(())
     }
 
-    /// Carries out the steps of a [`Claimant`]. Returns the crashes that the store counts against the run.
-    async fn await_grant(&mut self, hold: &Hold) -> Result<Option<Suspect>, Unclaimed> {
+    /// Carries out the steps of a [`Claimant`]. Returns the crashes that the store counts against the run, and
+    /// whether the loop was on standby.
+    async fn await_grant(&mut self, hold: &Hold) -> Result<(Option<Suspect>, bool), Unclaimed> {
         let (client, len) = (hold.client(), self.line.kept_len());
         let mut claimant = Claimant::new(ClaimContext {
             run: self.spec.run.uuid,
@@ -79,6 +82,7 @@ impl TaskLoop {
             has_ledger: client.has_ledger(),
         });
         let (mut input, mut suspect, mut health_rx) = (Input::Ready, None, client.watch_health());
+        let mut has_stood_by = false;
         loop {
             input = match claimant.step(self.wires.now(), input) {
                 Step::WatchHeartbeat(session) => {
@@ -102,13 +106,14 @@ impl TaskLoop {
                     Input::PauseRead(row.ok().flatten().and_then(|it| it.pause()))
                 }
                 Step::Standby(news) => {
+                    has_stood_by = true;
                     if let Some(news) = news {
                         self.pass_on(news).await;
                     }
                     self.unless_stopped(len, changed(&mut health_rx)).await?;
                     Input::Ready
                 }
-                Step::Run => return Ok(suspect),
+                Step::Run => return Ok((suspect, has_stood_by)),
                 Step::End(outcome) => return Err(Unclaimed::Ended(outcome)),
                 Step::Park(why) => return Err(Unclaimed::Stuck(why)),
             };

@@ -74,7 +74,8 @@ impl Task {
         env.notify(Notice::Quarantined { name: self.name.clone(), why });
     }
 
-    /// Resets the task's start time, because time spent waiting for the external store does not show it is harmless.
+    /// Resets the task's start time. A wait for the external store does not show that the task is harmless, and another
+    /// node may have put the task to sleep during that wait.
     pub(super) fn on_row_granted(&mut self, env: &Env) {
         self.edit_local(|local| local.loop_state.started_at = env.now.at);
     }

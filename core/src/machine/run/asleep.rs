@@ -24,16 +24,18 @@ impl Task {
         self.claims.iter().all(is_harmless)
     }
 
-    /// Whether the tombstone of an earlier sleep overrides the claim of the task that runs here, as can happen after a
-    /// stall. The external store lets such a task run, but the peers drop its claim as late gossip.
+    /// Whether the tombstone of an earlier sleep overrides the claim of the task that runs here, as after a stall or a
+    /// standby. The external store lets such a task run, but the peers drop its claim as late gossip.
     pub(crate) fn has_stale_sleep_tombstone(&self, env: &Env) -> bool {
         let running =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running));
         let Some(local) = running.filter(|_| self.is_in_ledger(env)) else { return false };
+        let ran = env.now.at.since(local.loop_state.started_at);
         env.tombstone(&self.name).is_some_and(|sleep| {
             sleep.phase == Phase::Released
                 && sleep.run.uuid == local.draft.run.uuid
-                && sleep.age > env.now.at.since(local.loop_state.started_at)
+                // The age leaves out the time from the sleep's write to the tombstone's arrival.
+                && sleep.age + env.config.timing.gossip_interval > ran
                 && sleep.covers_claim(&local.claim())
         })
     }

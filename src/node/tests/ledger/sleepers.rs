@@ -4,6 +4,7 @@ use super::connection::Connection;
 use super::*;
 use crate::link::LinkEvent;
 use crate::node::control::Control;
+use crate::node::tests::serving::plug::Plug;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::io::Event;
 
@@ -393,4 +394,33 @@ async fn call_reaches_a_sleeper_whose_only_copy_in_gossip_was_superseded() {
     let task = b.get::<Planned>("t");
     until("gossip shows only that copy", || task.state() == Some(TaskState::Superseded)).await;
     assert_eq!(task.call::<(), u32>(SOON, ()).await.unwrap(), 1);
+}
+
+/// The node on standby claims the task under the sleep's epoch, and gets the row after that sleep.
+#[tokio::test(start_paused = true)]
+async fn task_that_was_on_standby_during_a_sleep_is_known_after_the_partition() {
+    let (shop, plug) = (Shop::new(), Plug::default());
+    let task = Planned { steps: shop.steps.clone(), is_fixed: false };
+    let a = builder("a", seeds_of(None), Arc::default()).revision(shop.revision).task(task);
+    let a = ready(a.store(shop.store.clone()).network(Arc::new(plug.clone()))).await;
+    let b = shop.node("b", Some(&a)).await;
+    a.wait_for(2).await.unwrap();
+    b.cordon().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    a.run::<Planned>("t", Plan { work_s: 20, ..sleeper(10) }).await.unwrap();
+    b.uncordon().await.unwrap();
+    a.task("t").pause().await.unwrap();
+    sleep(Duration::from_secs(35)).await;
+    // The resume on `a` and the takeover by `b` raise the epoch alike.
+    plug.set_cut(true);
+    for node in [&a, &b] {
+        node.task("t").resume().await.unwrap();
+    }
+    shop.until_asleep("t").await;
+    sleep(Duration::from_secs(4)).await;
+    plug.set_cut(false);
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(shop.begun("t"), [0, 0, 1], "the pause has dropped the first step");
+    let owner = a.whereis("t").filter(Entry::is_active).map(|it| it.session);
+    assert_eq!(owner.as_ref(), Some(b.session()));
 }
