@@ -10,7 +10,7 @@ use crate::inspect::{BulkCommand, BulkProgress};
 use crate::node::shared::error::HandleError;
 use crate::rules::claim::RunCommand;
 use crate::rules::ids::Name;
-use crate::store::Summary;
+use crate::store::{Status, Summary};
 
 /// The number of tasks that get the command at once.
 pub(crate) const AT_ONCE: usize = 256;
@@ -57,9 +57,24 @@ impl dyn Backend {
             (BulkCommand::Retry, _) => retries.retry(&task).await,
             (BulkCommand::Dismiss, _) => self.call(Some(&task.name), |it| it.dismiss(&task)).await,
             (BulkCommand::Pause, _) => self.command(&task, RunCommand::Pause).await,
-            (BulkCommand::Resume, _) => self.command(&task, RunCommand::Run).await,
+            (BulkCommand::Resume, _) => self.resume_once(&task).await,
         };
         (task.name, result)
+    }
+
+    /// During an import, a paused task has its row before gossip says so. Both passes then select it,
+    /// and only the first counts.
+    async fn resume_once(&self, task: &TaskRef) -> Result<(), HandleError> {
+        let row = match task.entry().filter(|entry| !self.has_row(entry)) {
+            Some(entry) => self.row(&task.name).await.filter(|row| row.run == entry.run.uuid),
+            None => None,
+        };
+        let was_resumed = row.is_some_and(|row| {
+            row.version > 0 && !matches!(row.status, Status::Paused | Status::Quarantined)
+        });
+        self.command(task, RunCommand::Run).await?;
+        // This error is not counted at all.
+        if was_resumed { Err(HandleError::Superseded) } else { Ok(()) }
     }
 
     /// A cancelled task is active until its step ends, so several passes can select it. Only the

@@ -4,6 +4,9 @@ use std::sync::atomic::Ordering;
 
 use super::connection::Connection;
 use super::*;
+use crate::inspect::{BulkCommand, TaskQuery};
+use crate::node::control::Control;
+use crate::rules::io::Event;
 use crate::store::{Action, Change, Command, End, Write};
 
 impl Shop {
@@ -105,7 +108,7 @@ async fn a_cancel_in_the_store_reaches_a_waiting_parent_and_its_children_within_
         for node in [&a, &b] {
             assert_eq!(
                 node.local()
-                    .read(|it| control::Control::behind(it).unwrap().runner.running())
+                    .read(|it| Control::behind(it).unwrap().runner.running())
                     .await
                     .unwrap(),
                 0
@@ -195,4 +198,30 @@ async fn an_ended_run_leaves_the_nodes_and_is_still_joined() {
     assert_eq!(joined.output().await.unwrap(), "once");
     assert_eq!(c.task("mail").pause().await.unwrap_err(), HandleError::Ended);
     assert_eq!(shop.begun("mail"), [0]);
+}
+
+/// As an import switches to the store, gossip can show a paused task without its row.
+#[tokio::test(start_paused = true)]
+async fn resume_by_filter_counts_a_task_once_whose_row_is_not_in_gossip_yet() {
+    let shop = Shop::new();
+    let mut slow = Connection::to(&shop.store);
+    slow.poll_delay = Duration::from_millis(300);
+    let a = shop.node_with("a", None, slow).await;
+    let task = a.run::<Planned>("t", Plan { work_s: 1, ..sleeper(5) }).await.unwrap();
+    let b = shop.node("b", Some(&a)).await;
+    task.pause().await.unwrap();
+    until_reason(&b, "t", "paused").await;
+    sleep(Duration::from_secs(3)).await;
+    let name = Name::new("t").unwrap();
+    let of = name.clone();
+    let claim = a.local().read(move |it| it.machine().own_task(&of).map(|own| own.claim().clone()));
+    let mut claim = claim.await.unwrap().unwrap();
+    claim.terms.mode = crate::Mode::Available;
+    for claim in [None, Some(claim)] {
+        let event = Event::Claims { of: a.session().clone(), changes: vec![(name.clone(), claim)] };
+        b.local().read(|it| Control::behind(it).unwrap().feed(event)).await.unwrap();
+    }
+    until("b has the claim", || b.whereis("t").is_some_and(|it| !it.in_store)).await;
+    assert_eq!(b.bulk(BulkCommand::Resume, &TaskQuery::default()).await.unwrap().changed, 1);
+    timeout(SOON, task.output()).await.unwrap().unwrap();
 }
