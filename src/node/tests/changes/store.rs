@@ -441,6 +441,44 @@ async fn an_old_directory_does_not_pause_a_task_that_was_resumed_and_sleeps() {
     assert_eq!(cluster.nodes[0].task("order").why().await.unwrap().reason, "sleeping");
 }
 
+/// The gossip of a node that has left still has the pause, and the others forget the resume when the task sleeps.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_pause_that_was_lifted_before_the_import_stops_no_task_on_a_later_node() {
+    for crashes_in in [None, Some(ImportStage::Claiming), Some(ImportStage::Finishing)] {
+        let with_store = Setup::memory().with_store(&new_store());
+        let mut cluster = Cluster::new(&["a", "b"], &Setup::memory()).await;
+        cluster.start(&["c"], &with_store).await;
+        for node in &cluster.nodes[..2] {
+            node.cordon().await.unwrap();
+        }
+        // For some of these names, `a` never publishes a command.
+        let names: Vec<_> = (0..8).map(|number| format!("order-{number}")).collect();
+        for name in &names {
+            sleep(SECOND).await;
+            cluster.nodes[2].run::<Order>(name, Stage::Sleeping).await.unwrap();
+            cluster.nodes[1].task(name).pause().await.unwrap();
+        }
+        cluster.start(&["d"], &with_store).await;
+        cluster.stop(&["b"]).await;
+        for name in &names {
+            cluster.nodes[2].task(name).resume().await.unwrap();
+        }
+        cluster.stop(&["a"]).await;
+        if let Some(stage) = crashes_in {
+            cluster.until_stage(stage).await;
+            cluster.nodes.remove(0).close().await;
+        }
+        cluster.until_stage(ImportStage::Done).await;
+        sleep(5 * SECOND).await;
+        cluster.replace(&["e", "f"], &with_store).await;
+        for name in &names {
+            let task = cluster.nodes[0].get::<Order>(name);
+            timeout(200 * SECOND, task.output()).await.unwrap().unwrap();
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_queued_run_gets_the_row_of_its_finished_predecessor() {
     let (store, name) = (new_store(), Name::new("job").unwrap());
