@@ -169,6 +169,18 @@ impl Circumstances<'_> {
         })
     }
 
+    /// In `quorum`: until when a machine that has woken from a freeze may run beside the other copy, if a cut separates
+    /// them. The minority has stopped by then. The pair can begin late, because the other copy may stand still too.
+    fn untold_until(&self, pair: &Pair<'_>) -> Option<Nanos> {
+        let hosts = [&pair.one.life.host, &pair.other.life.host];
+        let is_own = |it: &&Happening| it.kind == FaultKind::Freeze && hosts.contains(&&it.whom);
+        let wakes = self.timeline.happenings.iter().filter(is_own).filter_map(|it| it.until);
+        let woke = wakes.filter(|at| *at <= pair.start).max()?;
+        let told = woke + nanos(self.timing.overlap_after_heal(&self.pace));
+        let is_severed = self.timeline.between(woke, told).any(Happening::severs);
+        is_severed.then(|| woke + nanos(self.fenced_within))
+    }
+
     /// Whether a firewall stood between the nodes of a pair at some time between these, and refused in their names, which
     /// makes living nodes dead ones at once.
     fn is_refused(&self, pair: &Pair<'_>, from: Nanos, until: Nanos) -> bool {
@@ -237,7 +249,7 @@ impl Circumstances<'_> {
             return Some(nanos(rest));
         }
         if self.mode == Mode::Quorum {
-            return Some(0);
+            return Some(self.untold_until(pair).map_or(0, |at| at.saturating_sub(pair.start)));
         }
         let cut = Duration::from_nanos(window.healed? - window.cut);
         let pace = self.pace(&window);

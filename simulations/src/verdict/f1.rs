@@ -26,7 +26,10 @@ pub(super) fn judge(
     verdict.held(Invariant::F1, spans.iter().filter(of_any).count() as u64);
     let busy: Vec<Span> = spans.iter().filter(|span| !span.idle).cloned().collect();
     // A paused virtual machine sees no gap, and goes on until its peers tell it (A2).
-    let allowed = |pair: &Pair<'_>| pair.start + around.after_waking(pair).map_or(0, nanos);
+    let allowed = |pair: &Pair<'_>| {
+        let after_waking = around.after_waking(pair).map(|rest| pair.start + nanos(rest));
+        after_waking.or_else(|| around.untold_until(pair)).unwrap_or(pair.start)
+    };
     for pair in pairs(&busy) {
         verdict.check(Invariant::F1, pair.stop <= allowed(&pair), || pair.to_string());
     }

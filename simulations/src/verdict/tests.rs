@@ -204,6 +204,29 @@ fn who_wakes_up_may_end_the_step_that_it_was_in() {
     assert!(!broken(FaultKind::Freeze, 12 * S + S / 2), "it cannot know");
 }
 
+/// The winner stands still when the frozen machine wakes, so their copies meet only later.
+#[test]
+fn in_quorum_a_frozen_machine_goes_on_beside_the_winner_until_a_cut_fences_one() {
+    let (woke, within) = (12 * S, nanos(timing().fenced_within(&pace())));
+    let broken = |kinds: &[FaultKind], ends| {
+        let spans = [span("b", 9 * S, 11 * S), span("a", woke, ends), span("b", 15 * S, 30 * S)];
+        let happening = |&kind| {
+            let until = (kind != FaultKind::Cut).then_some(woke);
+            Happening { kind, whom: "a".to_owned(), from: 2 * S, until, unheard: Vec::new() }
+        };
+        let happenings = kinds.iter().map(happening).collect();
+        let timeline = Timeline { happenings, ..Timeline::default() };
+        let reach = apart(&[window(2 * S, None)]);
+        let verdict = judged_amid(&timeline, &spans, &reach, Mode::Quorum, false);
+        let label = Invariant::F1.to_string();
+        verdict.violations.iter().any(|found| found.starts_with(&label))
+    };
+    assert!(!broken(&[FaultKind::Freeze, FaultKind::Cut], woke + within));
+    assert!(broken(&[FaultKind::Freeze, FaultKind::Cut], woke + within + 1));
+    assert!(broken(&[FaultKind::Freeze], woke + within), "its peers tell it");
+    assert!(broken(&[FaultKind::Suspend, FaultKind::Cut], woke + within), "its clock tells it");
+}
+
 /// The loser stops as soon as it is told, the winner begins a round of gossip after it was heard again.
 #[test]
 fn a_winner_that_has_just_woken_up_may_keep_a_task_waiting() {
