@@ -83,7 +83,7 @@ impl Task {
         if let Some(desired) = stored.desired
             && self.command.as_deref().is_none_or(|known| desired.replaces(known))
         {
-            self.publish_desired(env, desired.clone());
+            self.publish_command(env, desired.clone());
             self.command = Some(Box::new(desired));
         }
         if let Some((StoredEnd { claim, at_unix_secs: at, record }, output)) = end {

@@ -141,7 +141,7 @@ impl Task {
             env.push(Action::PublishSpec(local.spec.clone()));
         }
         self.local = Some(Box::new(local));
-        self.publish_command(env);
+        self.republish_command(env);
         self.publish(env);
     }
 

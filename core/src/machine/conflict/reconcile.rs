@@ -341,7 +341,7 @@ impl Task {
         if let Some(command) = command.cloned() {
             let version = command.version.saturating_add(1);
             let desired = DesiredState { run, version, writer: mine.session, ..command };
-            self.publish_desired(env, desired.clone());
+            self.publish_command(env, desired.clone());
             self.merge_command(env, desired);
         }
         env.notify(Notice::Warning(format!(

@@ -131,7 +131,7 @@ impl Task {
                 // Store the stop, or the next process would blame the task for a crash of this one (Rule 28).
                 self.store_run_record(env);
                 self.publish(env);
-                self.publish_command(env);
+                self.republish_command(env);
                 self.replicate_final_checkpoint(env);
             }
             StopReason::Cancel => self.end_or_undo(env),

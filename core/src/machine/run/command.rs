@@ -134,7 +134,7 @@ impl Task {
         }
         let command =
             DesiredState { name, run, version, writer, command: run_command, log, pauses, failure };
-        self.publish_desired(env, command.clone());
+        self.publish_command(env, command.clone());
         self.merge_command(env, command.clone());
         command
     }
@@ -211,7 +211,7 @@ impl Task {
             // The name's first node in rendezvous order publishes the command too, in case the caller's node exits.
             // So does a node that published an earlier one, which would otherwise stay in gossip after that node exits.
             if self.rare.publishes_command || env.is_home_of(&name) {
-                self.publish_desired(env, command.clone());
+                self.publish_command(env, command.clone());
             }
             self.command = Some(Box::new(command));
             self.store_run_record(env);
@@ -220,13 +220,13 @@ impl Task {
     }
 
     /// Publishes the command from the owner, which may outlive the caller's node and the name's home node.
-    pub(crate) fn publish_command(&mut self, env: &mut Env) {
+    pub(crate) fn republish_command(&mut self, env: &mut Env) {
         if let Some(command) = self.command.as_deref().cloned() {
-            self.publish_desired(env, command);
+            self.publish_command(env, command);
         }
     }
 
-    pub(crate) fn publish_desired(&mut self, env: &mut Env, command: DesiredState) {
+    pub(crate) fn publish_command(&mut self, env: &mut Env, command: DesiredState) {
         self.rare.publishes_command = true;
         env.push(Action::PublishDesired(command));
     }

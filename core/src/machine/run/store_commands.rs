@@ -52,7 +52,7 @@ impl Task {
             failure: None,
         };
         let owner = holder.map(|it| it.session.clone());
-        self.publish_desired(env, command.clone());
+        self.publish_command(env, command.clone());
         if let Some(owner) = owner.filter(|it| *it != env.config.me && !env.members.is_gone(it)) {
             // Do not send `Message::Command`: the owner would take it as new, and let it overrule a later command.
             env.send(&owner, Message::CommandReply { desired: command.clone() });
