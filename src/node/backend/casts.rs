@@ -149,18 +149,23 @@ async fn holds_casts(office: &Office, node: &SessionId, name: &Name) -> Option<b
     office.request(node, name, Purpose::Flush).await.ok()?.open().ok()
 }
 
-/// Waits until this node's casts to a task's earlier node have followed the task to `on`. Cancel-safe.
+/// Waits until this node's casts to a task's earlier nodes have followed the task to `on`. Cancel-safe.
 pub(super) async fn await_earlier_casts(office: &Office, name: &Name, on: &SessionId) {
-    let Some(earlier) = office.earlier_holder(name, on) else { return };
+    let earlier = office.earlier_holders(name, on);
+    if earlier.is_empty() {
+        return;
+    }
     let followed = Box::pin(async {
-        let mut backoff = Backoff::new(FORWARD_BACKOFF.first(), FORWARD_BACKOFF.max() / 10);
-        while office.reaches(&earlier)
-            && office.serves(&earlier) == Some(true)
-            && holds_casts(office, &earlier, name).await == Some(true)
-        {
-            sleep(backoff.next_delay()).await;
+        for holder in &earlier {
+            let mut backoff = Backoff::new(FORWARD_BACKOFF.first(), FORWARD_BACKOFF.max() / 10);
+            while office.reaches(holder)
+                && office.serves(holder) == Some(true)
+                && holds_casts(office, holder, name).await == Some(true)
+            {
+                sleep(backoff.next_delay()).await;
+            }
         }
     });
     let _ = timeout(ORDERING_TIMEOUT, followed).await;
-    office.note_followed(name, &earlier, on);
+    office.forget_holders(name, &earlier);
 }

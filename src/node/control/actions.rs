@@ -341,6 +341,9 @@ impl Control {
         if claim.is_some_and(|claim| claim.session == self.me && claim.phase.is_terminal()) {
             self.board.tasks.run_ended(name, true);
         }
+        if let Some(claim) = claim.filter(|claim| claim.phase.is_active_owner()) {
+            self.board.tasks.note_owner(name, &claim.session);
+        }
         self.board.registry.set(name, claim, revision);
     }
 

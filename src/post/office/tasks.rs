@@ -22,6 +22,8 @@ use crate::rules::ids::{Name, SessionId};
 const CLOSED_DESKS: (usize, usize) = (4096, 32 << 20);
 /// A sender remembers at least this long where its last cast to a task went.
 const LAST_CAST_TTL: Duration = Duration::from_secs(60);
+/// It follows its casts through at most so many nodes, and then forgets the oldest.
+const MAX_CAST_HOLDERS: usize = 8;
 
 const CLOSED: &str = "the node that held it has closed";
 
@@ -37,10 +39,18 @@ pub(super) struct Tasks {
 
 #[derive(Default)]
 struct LastCasts {
-    /// Where this node's last cast to each task went, and when.
-    casts: BTreeMap<Name, (SessionId, Instant)>,
+    /// For each task, the nodes that may hold this node's unread casts, oldest first, and the time of the last cast.
+    casts: BTreeMap<Name, (Vec<SessionId>, Instant)>,
     /// Their number after the last sweep.
     swept: usize,
+}
+
+fn add_holder(holders: &mut Vec<SessionId>, newest: &SessionId) {
+    holders.retain(|holder| holder != newest);
+    if holders.len() >= MAX_CAST_HOLDERS {
+        holders.remove(0);
+    }
+    holders.push(newest.clone());
 }
 
 #[derive(Default)]
@@ -184,26 +194,39 @@ impl Office {
     /// Notes where a cast to a task has gone.
     pub(crate) fn note_cast(&self, name: &Name, to: &SessionId) {
         let LastCasts { casts, swept } = &mut *self.tasks.last_casts.lock();
-        casts.insert(name.clone(), (to.clone(), Instant::now()));
+        let (holders, at) =
+            casts.entry(name.clone()).or_insert_with(|| (Vec::new(), Instant::now()));
+        *at = Instant::now();
+        if !holders.contains(to) {
+            add_holder(holders, to);
+        }
         if casts.len() > 2 * (*swept).max(512) {
             casts.retain(|_, (_, at)| at.elapsed() < LAST_CAST_TTL);
             *swept = casts.len();
         }
     }
 
-    /// The node that may still hold casts of this node to a task, which now runs `on` another one.
-    pub(crate) fn earlier_holder(&self, name: &Name, on: &SessionId) -> Option<SessionId> {
-        let LastCasts { casts, .. } = &*self.tasks.last_casts.lock();
-        casts.get(name).map(|(to, _)| to).filter(|to| *to != on).cloned()
+    /// Notes where a task runs now, because this node's unread casts follow it there.
+    pub(crate) fn note_owner(&self, name: &Name, owner: &SessionId) {
+        let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
+        if let Some((holders, _)) = casts.get_mut(name).filter(|it| it.1.elapsed() < LAST_CAST_TTL)
+        {
+            add_holder(holders, owner);
+        }
     }
 
-    /// That node has passed them `on`, where they may still be unread at the task's next move.
-    pub(crate) fn note_followed(&self, name: &Name, holder: &SessionId, on: &SessionId) {
+    /// The nodes that may still hold casts of this node to a task, which now runs `on` another one. Oldest first.
+    pub(crate) fn earlier_holders(&self, name: &Name, on: &SessionId) -> Vec<SessionId> {
+        let LastCasts { casts, .. } = &*self.tasks.last_casts.lock();
+        let holders = casts.get(name).into_iter().flat_map(|(holders, _)| holders);
+        holders.filter(|holder| *holder != on).cloned().collect()
+    }
+
+    /// Those nodes have passed the casts on.
+    pub(crate) fn forget_holders(&self, name: &Name, earlier: &[SessionId]) {
         let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
-        match casts.get_mut(name).filter(|(to, _)| to == holder) {
-            Some((to, at)) if at.elapsed() < LAST_CAST_TTL => to.clone_from(on),
-            Some(_) => drop(casts.remove(name)),
-            None => {}
+        if let Some((holders, _)) = casts.get_mut(name) {
+            holders.retain(|holder| !earlier.contains(holder));
         }
     }
 

@@ -228,6 +228,15 @@ async fn a_cast_that_has_waited_for_earlier_casts_goes_to_the_present_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cast_does_not_overtake_those_that_have_moved_twice() {
+    assert_order_through_two_moves(true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cast_does_not_overtake_those_on_a_node_that_its_sender_never_wrote_to() {
+    assert_order_through_two_moves(false).await;
+}
+
+async fn assert_order_through_two_moves(calls_between: bool) {
     let hotel = Hotel::new(false).await;
     let last = ready(Hotel::node("last", Some(&hotel.web), None).task(Room)).await;
     hotel.open_on(&hotel.hosts[0]).await;
@@ -237,8 +246,14 @@ async fn a_cast_does_not_overtake_those_that_have_moved_twice() {
         room.cast(Ask::Slow(number, 300)).await.unwrap();
     }
     move_room(&room, &hotel.hosts[1]).await;
-    // This call waits until the casts have left the first node, and then behind them.
-    room.ask::<_, Vec<u64>>(Ask::Read).timeout(Duration::from_millis(200)).await.unwrap_err();
+    let wait = Duration::from_millis(200);
+    if calls_between {
+        // This call waits until the casts have left the first node, and then behind them.
+        room.ask::<_, Vec<u64>>(Ask::Read).timeout(wait).await.unwrap_err();
+    } else {
+        hotel.hosts[0].leave().await.unwrap();
+        sleep(wait).await;
+    }
 
     let cast_on_arrival = async {
         let mut changes = last.registry().changes_of(&room.name().unwrap());
