@@ -44,6 +44,8 @@ pub(super) struct Sales {
 struct Facts {
     accepted: BTreeSet<u64>,
     refused: BTreeSet<u64>,
+    /// The bids whose handler has failed because the clerk had closed.
+    late: BTreeSet<u64>,
     /// A fault in which saved answers can be lost has met the sale.
     is_doubtful: bool,
     /// Each with the run of its task, and its time.
@@ -93,7 +95,11 @@ impl Handler<u64> for Sale {
     async fn handle(&self, cx: &mut ActorCx<Self>, bids: &mut Vec<u64>, bid: u64) -> Result<()> {
         let clerk = cx.node().actor::<Clerk>(cx.id());
         self.0.model().note_brief_work(SECOND);
-        clerk.ask(Entry::Asked(bid)).timeout(TIMEOUT).await?;
+        let asked = clerk.ask(Entry::Asked(bid)).timeout(TIMEOUT).await;
+        if matches!(asked, Err(MailError::Closed { .. })) {
+            self.0.model().sales.all[cx.id().parse::<usize>()?].late.insert(bid);
+        }
+        asked?;
         self.0.model().note_brief_work(SECOND / 2);
         sleep(WORK).await;
         bids.push(bid);
@@ -169,23 +175,7 @@ impl Errand {
         let actor = node.actor::<Sale>(sale);
         let answer = actor.ask(bid).timeout(TIMEOUT).await;
         tracing::debug!(target: "simulations::workload", name = actor.name(), bid, ?answer, "bid");
-        let model = &mut *workload.model();
-        let (is_lax, facts) = (model.is_lax(), &mut model.sales.all[sale]);
-        facts.is_doubtful |= is_lax;
-        let is_right = match answer {
-            Ok(()) => facts.accepted.insert(bid),
-            Err(MailError::Closed { .. }) => facts.refused.insert(bid),
-            Err(_) => false,
-        };
-        let excuse = (Excuse::NodeCloses.when(model.rooms.leaving.contains(&by)))
-            .or(Excuse::DiscardedState.when(facts.is_doubtful));
-        model.findings.check_unless(
-            excuse.filter(|_| !is_right),
-            Invariant::W10,
-            actor.name(),
-            is_right,
-            || format!("answers the bid {bid} of {by} with {answer:?}"),
-        );
+        workload.model().judge_answer((sale, bid), &by, &answer);
     }
 }
 
@@ -236,6 +226,35 @@ impl Model {
         Some((by.clone(), Errand { sale, bid: sales.bids, by, at }))
     }
 
+    fn judge_answer(
+        &mut self,
+        (sale, bid): (usize, u64),
+        by: &Life,
+        answer: &Result<(), MailError>,
+    ) {
+        let (is_lax, is_calm) = (self.is_lax(), self.is_calm_for(0));
+        let facts = &mut self.sales.all[sale];
+        facts.is_doubtful |= is_lax;
+        let is_right = match answer {
+            Ok(()) => facts.accepted.insert(bid),
+            Err(MailError::Closed { .. }) => facts.refused.insert(bid),
+            Err(_) => false,
+        };
+        // Only a replaced copy still handles a bid after the sale has closed. The report must lack that bid.
+        let is_late = matches!(answer, Err(MailError::Failed { .. })) && facts.late.contains(&bid);
+        facts.refused.extend(is_late.then_some(bid));
+        let excuse = (Excuse::NodeCloses.when(self.rooms.leaving.contains(by)))
+            .or(Excuse::DiscardedState.when(facts.is_doubtful))
+            .or(Excuse::StaleOwner.when(is_late && !is_calm));
+        self.findings.check_unless(
+            excuse.filter(|_| !is_right),
+            Invariant::W10,
+            &format!("sale/{sale}"),
+            is_right,
+            || format!("answers the bid {bid} of {by} with {answer:?}"),
+        );
+    }
+
     /// At the end of the run.
     pub(super) fn check_sales(&mut self) {
         for (sale, facts) in (0..).zip(&self.sales.all) {
@@ -257,6 +276,34 @@ impl Model {
             self.findings.check(Invariant::W10, &name, is_done, || {
                 format!("has a till that lacks a bid, or was not deleted: {:?}", self.tills)
             });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::scenario::FaultKind;
+    use crate::workload::tests::{History, node};
+
+    #[test]
+    fn a_bid_may_fail_only_in_a_fault_and_after_the_clerk_has_closed() {
+        for (second, is_late, is_allowed) in
+            [(120, true, true), (120, false, false), (90, true, false)]
+        {
+            let mut history = History::new(FaultKind::Cut, true);
+            let model = &mut history.at(second).model;
+            model.sales.all.push(Facts {
+                late: BTreeSet::from_iter(is_late.then_some(7)),
+                ..Facts::default()
+            });
+            let name = handover::Name::new("sale/0").unwrap();
+            let failed = Err(MailError::Failed { name, why: String::new() });
+            model.judge_answer((0, 7), &node(1), &failed);
+            assert_eq!(model.sales.all[0].refused.contains(&7), is_late);
+            history.assert_verdict(is_allowed, "answers the bid 7");
         }
     }
 }
