@@ -16,7 +16,6 @@ use crate::node::shared::unlinked::Unlinked;
 use crate::post::timings::MAX_CALL_RESEND_TIME;
 use crate::post::{Body, Message, Purpose, Terms, Ticket, Undeliverable, Undelivered};
 use crate::registry::{Entry, TaskState};
-use crate::rules::actors::DELETED_OUTPUT;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
 use crate::task::yielding::{answered, asking, yielding_since};
@@ -217,7 +216,7 @@ async fn deliver(
     let any_run = (matches!(errand, Errand::AskActor(_)) && task.uuid().is_some())
         .then(|| TaskRef::named(&task.node, task.name.clone()));
     loop {
-        // The run that the call has started may be deleted by now. The actor's next run gets the same key.
+        // The run that the call has started may be deleted by now, and another caller may have started the next.
         let task = any_run.as_ref().filter(|_| doubt.is_some()).unwrap_or(task);
         let mut taker = find_taker(task);
         // Gossip does not report a retry or a later run on a node without a link.
@@ -365,21 +364,19 @@ async fn recall(
 }
 
 /// Like [`recall`], but a closed actor's output has its keys too. Clears `doubt` if the call was
-/// not handled, or the actor was deleted with all its keys. None if the actor may have been reopened.
+/// not handled, or has left the actor blank. None if the actor may have been reopened.
 async fn recall_from_actor(
     backend: &dyn Backend,
     task: &TaskRef,
     key: u128,
     doubt: &mut Option<MailError>,
 ) -> Option<Result<(Body, SessionId), MailError>> {
-    let entry = task.entry().filter(|it| it.state.is_ended());
-    let (ended, is_expired) =
-        (entry.as_ref().map(|it| it.run.uuid), entry.is_some_and(|it| it.expired));
+    let ended = task.entry().filter(|it| it.state.is_ended()).map(|it| it.run.uuid);
     let answer = match recall(backend, task, key).await {
         Err(MailError::NotFound { .. }) if ended.is_some() => Err(Undelivered::Unknown),
-        // An actor that was deleted while it was blank leaves no row.
         Err(error @ MailError::NotFound { .. }) if doubt.is_some() && task.entry().is_none() => {
             match backend.wake(task).await {
+                // Only a blank actor leaves no row, and no call has had an effect on it.
                 Some(Wake::Unknown) => Err(Undelivered::Unknown),
                 Some(Wake::Coming | Wake::Unlinked(_)) => return None,
                 Some(Wake::Never) | None => return Some(Err(error)),
@@ -398,7 +395,8 @@ async fn recall_from_actor(
                 }
             };
             let output = last_output(backend, &task.name, run).await?;
-            match output == DELETED_OUTPUT || (is_expired && output.is_empty()) {
+            let may_be_blank = doubt.is_some() && output.is_empty();
+            match may_be_blank && matches!(backend.wake(task).await, Some(Wake::Unknown)) {
                 true => Err(Undelivered::Unknown),
                 false => receipts_in(&output).answer(key),
             }

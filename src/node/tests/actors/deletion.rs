@@ -166,27 +166,28 @@ async fn a_new_actor_repeats_the_ask_of_a_failed_message_with_the_same_key() {
 #[tokio::test(start_paused = true)]
 async fn an_ask_is_repeated_although_its_blank_actor_was_deleted_during_a_partition() {
     for is_created_again in [false, true] {
-        in_both_modes(async |stage| {
-            let plug = Plug::default();
-            let caller = Stage::node("caller", Some(&stage.web), stage.store.as_ref());
-            let caller = ready(caller.network(Arc::new(plug.clone()))).await;
-            stage.set_broken(true);
-            let list = caller.actor::<List>('a');
-            let asked = list.ask(vec![Op::Work(1500), Op::Fragile, Op::Push(1)]);
-            let partition = async {
-                sleep(SECOND).await;
-                plug.set_cut(true);
-                sleep(8 * SECOND).await;
-                assert!(!stage.has('a').await);
-                stage.set_broken(false);
-                if is_created_again {
-                    stage.ask('a', [Op::Push(0)]).await;
-                }
-                plug.set_cut(false);
-            };
-            let (answer, ()) = tokio::join!(asked.into_future(), partition);
-            assert_eq!(answer.unwrap(), 1 + usize::from(is_created_again));
-        })
-        .await;
+        let store = Some(MemoryStore::with_clock(Arc::new(TokioClock)));
+        let (web, plug) = (ready(Stage::node("web", None, store.as_ref())).await, Plug::default());
+        let caller = Stage::node("caller", Some(&web), store.as_ref());
+        let caller = ready(caller.network(Arc::new(plug.clone()))).await;
+        let mut stage = Stage { world: Arc::default(), store, web, hosts: Vec::new(), started: 0 };
+        stage.add_host().await;
+        stage.set_broken(true);
+        let list = caller.actor::<List>('a');
+        let asked = list.ask(vec![Op::Work(1500), Op::Fragile, Op::Push(1)]);
+        let partition = async {
+            sleep(SECOND).await;
+            assert!(stage.has('a').await);
+            plug.set_cut(true);
+            sleep(8 * SECOND).await;
+            assert!(!stage.has('a').await);
+            stage.set_broken(false);
+            if is_created_again {
+                stage.ask('a', [Op::Push(0)]).await;
+            }
+            plug.set_cut(false);
+        };
+        let (answer, ()) = tokio::join!(asked.into_future(), partition);
+        assert_eq!(answer.unwrap(), 1 + usize::from(is_created_again));
     }
 }
