@@ -169,8 +169,8 @@ impl Circumstances<'_> {
         })
     }
 
-    /// In `quorum`: until when a machine that has woken from a freeze may run beside the other copy, if a cut separates
-    /// them. The minority has stopped by then. The pair can begin late, because the other copy may stand still too.
+    /// In `quorum`: until when a machine that has woken from a freeze may run beside the other copy, if a partition
+    /// separates them. The minority has stopped by then. The pair can begin late, because the other copy may stall too.
     fn untold_until(&self, pair: &Pair<'_>) -> Option<Nanos> {
         let hosts = [&pair.one.life.host, &pair.other.life.host];
         let is_own = |it: &&Happening| it.kind == FaultKind::Freeze && hosts.contains(&&it.whom);

@@ -204,7 +204,7 @@ fn who_wakes_up_may_end_the_step_that_it_was_in() {
     assert!(!broken(FaultKind::Freeze, 12 * S + S / 2), "it cannot know");
 }
 
-/// The winner stands still when the frozen machine wakes, so their copies meet only later.
+/// The winner is stalled when the frozen machine wakes, so their copies meet only later.
 #[test]
 fn in_quorum_a_frozen_machine_goes_on_beside_the_winner_until_a_cut_fences_one() {
     let (woke, within) = (12 * S, nanos(timing().fenced_within(&pace())));

@@ -222,7 +222,7 @@ impl Office {
         holders.filter(|holder| *holder != on).cloned().collect()
     }
 
-    /// Those nodes have passed the casts on.
+    /// Forgets nodes that have passed the casts on.
     pub(crate) fn forget_holders(&self, name: &Name, earlier: &[SessionId]) {
         let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
         if let Some((holders, _)) = casts.get_mut(name) {
