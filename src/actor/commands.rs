@@ -56,10 +56,10 @@ impl<A: Actor> Adapter<A> {
 
     pub(super) fn delete(cx: &Cx, agenda: &Agenda) -> Stepped<A> {
         // Without the row, an outdated copy could bring the data back. A blank actor has none.
-        let retention =
-            if agenda.blank_until_ms.is_some() { Duration::ZERO } else { MIN_RETENTION };
+        let is_blank = agenda.blank_until_ms.is_some();
+        let retention = if is_blank { Duration::ZERO } else { MIN_RETENTION };
         cx.shared().account.lock().retention = Some(retention);
-        cx.shared().inbox.desk().erase_at_end();
+        cx.shared().inbox.desk().erase_at_end(is_blank);
         Step::Done(None)
     }
 }

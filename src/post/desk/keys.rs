@@ -256,6 +256,15 @@ impl Keys {
         call.waiters
     }
 
+    /// Forgets all answers, and the keys that a later call can have too. The other keys stay, or a call that has lost
+    /// its answer would create a deleted actor again.
+    pub(super) fn erase(&mut self) {
+        let calls = std::mem::take(self).calls.into_iter();
+        for (key, call) in calls.filter(|(_, call)| !call.is_remembered && !call.was_lasting) {
+            self.insert((key, false, call.repeater, Outcome::Forgotten), call.received);
+        }
+    }
+
     /// Undoes what the steps after `kept` have done. Returns the waiters of the calls that those steps have received.
     pub(super) fn roll_back(&mut self, kept: u64) -> Vec<Reply> {
         let later = self.calls.iter().filter(|(_, call)| call.received.max(call.answered) > kept);

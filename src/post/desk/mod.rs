@@ -143,8 +143,15 @@ struct Papers {
     /// The attachment of a step. Every copy of a checkpoint must have the same bytes.
     attachment: Option<(u64, Attachment)>,
     saved_states: SavedStates,
-    /// The keys and events go with the run's end, because that deletes an actor.
-    is_erased_at_end: bool,
+    /// The answers and events go with the run's end, because that deletes an actor.
+    deletion: Option<Deletion>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Deletion {
+    /// No call has changed the actor, so any call may be handled again.
+    Blank,
+    Used,
 }
 
 /// Answers that are sent when the desk is unlocked.
@@ -323,9 +330,10 @@ impl Desk {
         });
     }
 
-    /// Nobody gets the run's keys and events once its end is recorded.
-    pub(crate) fn erase_at_end(&self) {
-        self.papers(&mut self.state.lock()).is_erased_at_end = true;
+    /// Nobody gets the run's answers and events once its end is recorded.
+    pub(crate) fn erase_at_end(&self, is_blank: bool) {
+        let deletion = if is_blank { Deletion::Blank } else { Deletion::Used };
+        self.papers(&mut self.state.lock()).deletion = Some(deletion);
     }
 
     /// The state of `step` is that of the step before. Unless the step has an event, its call was only a read.
@@ -525,10 +533,11 @@ impl State {
         if let Some(papers) = &mut self.papers {
             papers.withdraw(|_| Some(false), outgoing);
             outgoing.fail(papers.keys.take_waiters(), false);
-            if !has_ended || papers.is_erased_at_end {
+            if !has_ended || papers.deletion == Some(Deletion::Blank) {
                 papers.keys = Keys::default();
             }
-            if has_ended && papers.is_erased_at_end {
+            if has_ended && papers.deletion.is_some() {
+                papers.keys.erase();
                 (papers.log, papers.saved_event) = (Log::default(), 0);
             }
             (papers.attachment, papers.saved_states) = (None, SavedStates::default());

@@ -191,3 +191,29 @@ async fn an_ask_is_repeated_although_its_blank_actor_was_deleted_during_a_partit
         assert_eq!(answer.unwrap(), 1 + usize::from(is_created_again));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_ask_that_has_lost_its_answer_does_not_bring_back_a_deleted_actor() {
+    in_both_modes(async |stage| {
+        let plug = Plug::default();
+        let caller = Stage::node("caller", Some(&stage.web), stage.store.as_ref());
+        let caller = ready(caller.network(Arc::new(plug.clone()))).await;
+        let list = caller.actor::<List>('a');
+        let asked = list.ask(vec![Op::Work(1500), Op::Push(1)]);
+        let partition = async {
+            sleep(SECOND).await;
+            plug.set_cut(true);
+            sleep(8 * SECOND).await;
+            stage.list('a').delete().await.unwrap();
+            plug.set_cut(false);
+        };
+        let (answer, ()) = tokio::join!(asked.into_future(), partition);
+        // Only the actor's last node has the key, and the caller may not reach it yet.
+        let error = answer.unwrap_err();
+        let is_right =
+            matches!(error, MailError::AnswerForgotten { .. } | MailError::Unreachable { .. });
+        assert!(is_right, "{error}");
+        assert!(!stage.has('a').await);
+    })
+    .await;
+}
