@@ -1,15 +1,18 @@
-//! An actor's state, output and messages, as 62782459 wrote them: see [`crate::released`].
-//! `tests/releases` resumes that release's actors, and fixes their idempotency keys.
+//! An actor's state, output and messages, as releases wrote them: see [`crate::released`].
+//! `tests/releases` resumes their actors, and fixes their idempotency keys.
 
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 
 use super::messages::encode_message;
-use super::stored::{Action, Agenda, CLOSED, Last, Parcel, Stored};
+use super::stored::{
+    Action, Agenda, CLOSED, Last, Parcel, Stored, closing_event, state_in_closing_event,
+};
 use crate::checkpoint::testing::name;
-use crate::node::SYSTEM;
-use crate::released::{check, round_trip};
+use crate::node::{ActorCommand, SYSTEM};
+use crate::released::{check, check_wire, round_trip};
+use crate::rules::actors::DELETED_OUTPUT;
 
 #[test]
 fn actor_state_of_the_fifth_release_keeps_its_agenda() {
@@ -71,4 +74,61 @@ fn messages_to_actors_of_the_fifth_release_are_read_and_written_alike() {
             (handler, crate::decode(&message).unwrap(), reopens)
         },
     );
+}
+
+#[test]
+fn actor_state_of_the_sixth_release_keeps_its_dead_letters_and_times() {
+    let parcels = [Action::Start, Action::Send, Action::SendOrReopen].map(|action| Parcel {
+        key: "ab/1".into(),
+        action,
+        to: name("k/1"),
+        kind: "k".into(),
+        body: "b".into(),
+    });
+    let times = Agenda {
+        blank_until_ms: Some(5),
+        used_ms: Some(6),
+        suspect: Some(7),
+        crashers: vec![8],
+        ..Agenda::default()
+    };
+    let [timed, mut buried] = round_trip::<Stored<u64>, 2>("9ed75392/actor_states", || {
+        let mut buried = Agenda { outbox: parcels.to_vec(), ..Agenda::default() };
+        buried.outbox.iter_mut().for_each(|parcel| parcel.bury("two\nlines"));
+        buried.fail_alarm("late");
+        [("with_times", times.clone()), ("with_dead_letters", buried)]
+            .map(|(label, actor)| (label, Stored { actor, state: 7 }))
+    });
+    assert_eq!(timed.actor, times);
+    assert_eq!(buried.actor.deliverable().count(), 0);
+    assert!(buried.actor.forget_failed_alarm());
+    assert_eq!(buried.actor.revive(), parcels);
+}
+
+#[test]
+fn ends_of_actors_of_the_sixth_release_keep_their_meaning() {
+    let [deleted, closed] = round_trip::<Option<Last<u64>>, 2>("9ed75392/actor_outputs", || {
+        let last = Last { state: Some((7,)), keys: "k".into(), version: Some(2) };
+        [("deleted", None), ("with_version", Some(last))]
+    });
+    assert_eq!(crate::encode(&deleted).unwrap(), DELETED_OUTPUT);
+    assert_eq!(closed.map(|last| (last.state, last.version)), Some((Some((7,)), Some(2))));
+    check(
+        "9ed75392/actor_events",
+        [("closed_with_version", (&[7_u8][..], Some(2)))],
+        |(state, version)| closing_event(state, version.unwrap()).to_vec(),
+        |event| state_in_closing_event(event).unwrap(),
+    );
+}
+
+#[test]
+fn commands_to_actors_of_the_sixth_release_are_read_and_written_alike() {
+    let commands = [
+        ("retry", ActorCommand::Retry),
+        ("set_aside", ActorCommand::SetAside),
+        ("drop_dead_letters", ActorCommand::DropDeadLetters),
+        ("delete", ActorCommand::Delete),
+        ("delete_if_blank", ActorCommand::DeleteIfBlank),
+    ];
+    check_wire("9ed75392/actor_commands", commands);
 }

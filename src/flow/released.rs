@@ -118,3 +118,13 @@ fn earlier_rounds_of_the_fifth_release_are_restored_from_deltas() {
         assert_eq!(format!("{:?}", restored.unwrap()), format!("{:?}", round(number)));
     }
 }
+
+/// The keys of a step's calls to actors derive from these numbers.
+#[test]
+fn rounds_of_asks_of_the_sixth_release_are_kept() {
+    let [mut journal] = round_trip::<Journal, 1>("9ed75392/flow_states", || {
+        let entry = json!({"n": 1, "k": EntryKind::Step, "s": Stage::Begun(None), "r": 2});
+        [("rewound", parse(json!({"flow": {"ask": entry}, "created": 1, "rewinds": 3})))]
+    });
+    assert_eq!((journal.rewinds, journal.get_mut("ask").unwrap().ask_round), (3, 2));
+}

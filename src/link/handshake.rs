@@ -427,6 +427,9 @@ mod tests {
         check_wire("introductions", [("of_a", introduction())]);
         let later = Introduction { patience_ms: Some(5000), ..introduction() };
         check_wire("introductions_with_later_fields", [("of_a", later)]);
+        let joining =
+            Introduction { pads: true, is_joining: true, waits_for_you: true, ..introduction() };
+        check_wire("9ed75392/introductions", [("joining", joining)]);
         check_wire("verdicts", [("yes", Verdict::Yes(3)), ("no", Verdict::No)]);
     }
 

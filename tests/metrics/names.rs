@@ -43,6 +43,7 @@ fn released_metrics_keep_their_names_types_and_labels() {
         include_str!("../fixtures/v1/metrics"),
         include_str!("../fixtures/v1/5d8bce0/metrics"),
         include_str!("../fixtures/v1/91730a90/metrics"),
+        include_str!("../fixtures/v1/9ed75392/metrics"),
     ];
     for line in released.into_iter().flat_map(str::lines) {
         let (series, of_type) = line.split_once(' ').unwrap();

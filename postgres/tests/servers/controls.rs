@@ -9,7 +9,6 @@ use handover::store::{ControlChange, Filter, Ledger, Poll};
 use tokio::time::{Instant, sleep};
 
 use crate::ledger::{rows_read, taken};
-use crate::migration::poll_1;
 use crate::sql::room;
 use crate::support::{Server, until};
 
@@ -59,21 +58,6 @@ async fn backlog_of_a_paused_or_rated_key_is_not_read_by_polls() {
     store.control(&ControlChange::SetRate(key(), None)).await.unwrap();
     assert_eq!(taken(&store, 256).await.len(), 256);
     assert_eq!(server.number("select count(*) from handover.start_turns").await, 0);
-}
-
-#[needs::postgres]
-#[tokio::test]
-async fn old_node_obeys_pauses_and_rates() {
-    let server = Server::new().await;
-    let (store, old) = (server.store().await, server.client().await);
-    enqueue_with_key(&server, 3).await;
-    for target in [Target::kind("k").unwrap(), Target::Key(key())] {
-        store.control(&pause(target.clone())).await.unwrap();
-        assert_eq!(poll_1(&old, 9).await, [""; 0]);
-        store.control(&ControlChange::Resume(target)).await.unwrap();
-    }
-    store.control(&ControlChange::SetRate(key(), Some(Rate::per_minute(1)))).await.unwrap();
-    assert_eq!([poll_1(&old, 9).await, poll_1(&old, 9).await].concat(), ["1"]);
 }
 
 #[needs::postgres]

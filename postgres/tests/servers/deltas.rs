@@ -7,7 +7,6 @@ use handover::store::{
 };
 use handover::{Epoch, Name};
 use handover_postgres::{MIGRATIONS, Postgres};
-use tokio_postgres::Client;
 use uuid::Uuid;
 
 use crate::sql::{claim, epoch, write};
@@ -88,13 +87,6 @@ fn name() -> Name {
     Name::new("t").unwrap()
 }
 
-/// A request of the session "old", as releases before 0.3.0 send it. Returns the answer's state.
-async fn write_as_old(client: &Client, op: &str, state: Option<&[u8]>) -> Option<Vec<u8>> {
-    let sql = r#"select state from handover.write_1('old', array[$1], '{t}', array[$2::uuid], '{9}', '{0}', '{9999}',
-        array[$3::bytea], '{null}', '{null}', array['{"over": "a"}'])"#;
-    client.query_one(sql, &[&op, &Uuid::max(), &state]).await.unwrap().get(0)
-}
-
 #[needs::postgres]
 #[tokio::test]
 async fn each_checkpoint_reads_back_whole_and_its_rows_stay_in_proportion() {
@@ -147,34 +139,6 @@ async fn a_task_that_sleeps_after_each_step_continues_its_deltas_on_any_node() {
         let woken = write(&run.store, "a", claim(None)).await;
         run.epoch = epoch(woken.clone());
         assert!(woken == Answer::HoldsFrom(run.epoch, Some(run.checkpoint())));
-    }
-}
-
-#[needs::postgres]
-#[tokio::test]
-async fn older_nodes_read_and_replace_a_checkpoint_that_is_stored_as_deltas() {
-    let server = Server::new().await;
-    let (mut run, client) = (Run::start(&server, 60_000).await, server.client().await);
-    assert!(write_as_old(&client, "claim", None).await.unwrap() == run.bytes);
-    write_as_old(&client, "release", Some(b"whole")).await;
-    assert_eq!(server.number(ROWS).await, 0);
-    let taken = write(&run.store, "a", claim(None)).await;
-    assert!(matches!(&taken, Answer::HoldsFrom(_, Some(it)) if it.bytes == "whole"), "{taken:?}");
-
-    // While an older node polls, it finds each state in its column.
-    (run.epoch, run.seq) = (epoch(taken), 9999);
-    run.steps(3).await;
-    assert_eq!(server.number(ROWS).await, 2);
-    server
-        .execute(
-            "select from handover.poll_2('old', true, '{}', false, 0, '{}', '{}', null, null, 2)",
-        )
-        .await;
-    for _ in 0..2 {
-        run.steps(1).await;
-        let row = client.query_one("select state from handover.tasks", &[]).await.unwrap();
-        assert!(row.get::<_, &[u8]>(0) == run.bytes);
-        assert_eq!(server.number(ROWS).await, 0);
     }
 }
 

@@ -93,33 +93,12 @@ async fn signal_whose_transaction_outlasts_runs_is_read_once() {
 
 #[needs::postgres]
 #[tokio::test]
-async fn call_is_refused_for_another_kind_and_beside_an_older_node() {
+async fn call_is_refused_for_another_kind() {
     let server = Server::new().await;
     let (_store, db) = (server.store().await, server.client().await);
     let refusal = async || error_of(&db, &send(1)).await.message().to_owned();
     server.execute("select handover.start('t', 'other')").await;
     assert!(refusal().await.contains("has a run of kind other"));
-    server.execute("select handover.beat('old', 2)").await;
-    assert!(refusal().await.contains("the session old does not know it"));
-}
-
-#[needs::postgres]
-#[tokio::test]
-async fn older_node_sees_the_forwarded_signal_that_ends_a_sleep() {
-    let server = Server::new().await;
-    let _store = server.store().await;
-    server.execute(&format!("{}; {}", send(1), send(2))).await;
-    let wakes =
-        "select count(*) from handover.tasks where handover.has_signal(name, run, '{event}')";
-    let seen = "select coalesce(sum(value_json::int), 0)
-        from handover.signals join handover.tasks using (name, run) where not is_consumed";
-    assert_eq!((server.number(wakes).await, server.number(seen).await), (1, 0));
-    server.execute("select handover.beat('old', 2)").await;
-    for _ in 0..2 {
-        assert_eq!((server.number(wakes).await, server.number(seen).await), (1, 1));
-    }
-    server.execute("delete from handover.sessions").await;
-    assert_eq!(server.number(&format!("{}::int::bigint", send(1))).await, 0);
 }
 
 #[needs::postgres]

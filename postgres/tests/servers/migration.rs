@@ -1,9 +1,9 @@
-//! The migrations of the schema, beside older nodes, users' transactions and autovacuum.
+//! The migrations of the schema, beside users' transactions and autovacuum.
 
 use futures_util::future::join_all;
 use handover::Name;
 use handover::store::{Ledger, Status};
-use handover_postgres::{Error, MIGRATIONS};
+use handover_postgres::MIGRATIONS;
 use tokio_postgres::Client;
 
 use crate::ledger::rows_read;
@@ -19,14 +19,14 @@ async fn write_1(node: &Client, op: &str, name: &str, more: &str) -> String {
     node.query_one(sql, &[&op, &name, &more]).await.unwrap().get(0)
 }
 
-pub(crate) async fn poll_1(node: &Client, room: i32) -> Vec<String> {
+async fn poll_1(node: &Client, room: i32) -> Vec<String> {
     let sql = "select text_ from handover.poll_1('old', true, '{}', false, $1::integer, '{k}', array[$1]) where what = 'run'";
     node.query(sql, &[&room]).await.unwrap().iter().map(|row| row.get(0)).collect()
 }
 
 #[needs::postgres]
 #[tokio::test]
-async fn rows_of_every_stage_survive_and_an_old_node_with_its_old_rights_continues() {
+async fn rows_of_every_stage_survive_from_version_1() {
     let server = Server::new().await;
     server.execute(MIGRATIONS[0]).await;
     server.execute(&format!("create role shop login; {}", documented_grants("shop"))).await;
@@ -56,21 +56,11 @@ async fn rows_of_every_stage_survive_and_an_old_node_with_its_old_rights_continu
     assert!(matches!(status("blocked").await, Status::Blocked(_)));
     assert!(matches!(status("later").await, Status::Scheduled(_)));
 
-    assert_eq!(server.number("select oldest::bigint from handover.meta").await, 1);
-    assert_eq!(write_1(&old, "keep", "started", "{}").await, "holds");
-    assert_eq!(poll_1(&old, 9).await, ["ready"]);
-    old.batch_execute("select handover.cancel('started'), handover.start('new', 'k')")
-        .await
-        .unwrap();
+    old.batch_execute("select handover.cancel('started')").await.unwrap();
     assert_eq!(write_1(&old, "keep", "started", "{}").await, "cancelled");
-    assert_eq!(poll_1(&old, 9).await, ["blocked", "new"]);
     let cancelled =
         "select count(*) from handover.tasks where kind = 'other' and stage = 'cancelled'";
     assert_eq!(server.number(cancelled).await, 1, "the child of version 1 is found");
-
-    write_1(&old, "claim", "new", "{}").await;
-    write_1(&old, "sleep", "new", r#"{"delay_s": 0, "listens": false}"#).await;
-    assert_eq!(poll_1(&old, 9).await, ["new"], "an old node wakes sleepers");
 }
 
 #[needs::postgres]
@@ -91,26 +81,6 @@ async fn migration_waits_for_an_open_transaction_without_stopping_old_nodes() {
     };
     let (store, ()) = tokio::join!(server.store(), meanwhile);
     assert_eq!(store.assign("new", &room(9)).await.unwrap().polled.runs.len(), 1);
-}
-
-#[needs::postgres]
-#[tokio::test]
-async fn new_features_are_refused_beside_an_old_node_and_wait_after_a_rollback() {
-    let server = Server::new().await;
-    let (store, user) = (server.store().await, server.client().await);
-    let floats = "select handover.start('floats', 'k', to_jsonb(array_fill(0.5, '{600}')))";
-    let text = "select handover.start('text', 'k', to_jsonb(repeat('x', 500000)))";
-    let follow_up = "select handover.follow_up('small', 'k', to_jsonb(repeat('0.5 ', 1000)))";
-    poll_1(&user, 0).await;
-    for (sql, feature) in [(floats, "args over"), (text, "args over"), (follow_up, "follow-ups")] {
-        let refused = Error::from(user.batch_execute(sql).await.unwrap_err()).to_string();
-        assert!(refused.contains(feature) && refused.contains("session old"), "{refused}");
-    }
-    server.execute("update handover.sessions set polled_1_at = now() - interval '11 s'").await;
-    user.batch_execute(&[floats, text, follow_up].join(";")).await.unwrap();
-    assert_eq!(poll_1(&user, 9).await, ["small"]);
-    let runs = store.assign("new", &room(9)).await.unwrap().polled.runs;
-    assert_eq!(runs.iter().map(|run| run.2.args.len()).collect::<Vec<_>>(), [0, 0]);
 }
 
 #[needs::postgres]

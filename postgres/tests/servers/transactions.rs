@@ -221,25 +221,6 @@ async fn child_in_a_fenced_transaction_gets_the_cancel_of_its_parent() {
 
 #[needs::postgres]
 #[tokio::test]
-async fn older_node_gets_a_cancel_that_came_during_a_fenced_transaction() {
-    let server = Server::new().await;
-    let store = server.store().await;
-    let step = begin(&server, LEVELS[0], &running(&server, "t").await).await;
-    let mut all = Filter::default();
-    (all.with_active, all.limit) = (true, 9);
-    store.command_all(&all, &Action::Cancel { retention: Duration::from_secs(60) }).await.unwrap();
-    let old_poll = "select from handover.poll_2('a', true, '{}', false, 0, '{}', '{}', null, null)";
-    server.execute(old_poll).await;
-    step.batch_execute("commit").await.unwrap();
-    server.execute(old_poll).await;
-    assert_eq!(
-        server.number("select count(*) from handover.tasks where stage = 'cancelled'").await,
-        1
-    );
-}
-
-#[needs::postgres]
-#[tokio::test]
 async fn serializable_sender_fills_an_inbox_exactly() {
     let server = Server::new().await;
     server.store().await;

@@ -167,6 +167,21 @@ fn identity_files_of_the_first_release_are_read_and_written_alike() {
 }
 
 #[test]
+fn token_marks_of_the_sixth_release_are_read_and_written_alike() {
+    let temp = tempdir().unwrap();
+    let ((directory, _), file) = (open(temp.path(), 1).unwrap(), temp.path().join("tokens"));
+    let write = |mark: &u64| {
+        directory.save_token_mark(*mark, false).unwrap();
+        fs::read(&file).unwrap()
+    };
+    let read = |bytes: &[u8]| {
+        fs::write(&file, bytes).unwrap();
+        directory.token_mark().unwrap()
+    };
+    crate::released::check("9ed75392/token_marks", [("mark", 1_700_000_000_000_000)], write, read);
+}
+
+#[test]
 fn a_second_opener_in_the_same_process_is_refused() {
     let temp = tempdir().unwrap();
     let (directory, _) = open(temp.path(), 1).unwrap();

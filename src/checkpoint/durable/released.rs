@@ -157,3 +157,18 @@ fn timelines_and_backoffs_of_the_fourth_release_are_read_and_written_alike() {
 fn quiet_tombstones_of_the_fifth_release_are_read_and_written_alike() {
     check("62782459/rows_tombstones", [("quiet", quiet_tombstone())], |it| put(it).1, read);
 }
+
+#[test]
+fn retries_and_closed_actors_of_the_sixth_release_are_read_and_written_alike() {
+    let actor = Tombstone { is_closed_actor: true, ..tombstone(Phase::Finished) };
+    check("9ed75392/rows_tombstones", [("closed_actor", actor.clone())], |it| put(it).1, read);
+    check_wire("9ed75392/tombstones", [("closed_actor", actor)]);
+
+    let deaths = StoredDeaths { retried_epoch: Some(Epoch(3)), ..StoredDeaths::default() };
+    let record = Record { spec: spec("t", 1), command: None, deaths, end: None };
+    let open = |row| match Row::open(Table::Runs, row).unwrap() {
+        Row::Run(record) => *record,
+        _ => panic!("not a run"),
+    };
+    check("9ed75392/rows_runs", [("retried", record)], |it| it.to_frame().unwrap(), open);
+}

@@ -93,6 +93,7 @@ mod set_aside;
 mod signals;
 mod silent_receivers;
 mod single_process;
+mod sixth_release;
 mod sleepers;
 mod starting;
 mod stopping;

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::attachment::{Attachment, Contents};
 use super::keys::Outcome;
+use super::older_keys::OlderKeys;
 use super::{Batch, Fetch, Receipts};
 use crate::checkpoint::envelope;
 use crate::checkpoint::testing::{header, name};
@@ -136,4 +137,30 @@ fn tentative_events_and_receipts_of_the_fifth_release_keep_their_meaning() {
     assert_eq!(complete.answer(7), Ok("a".into()));
     assert_eq!(complete.answer(8), Err(Undelivered::Unknown));
     assert_eq!(partial.answer(8), Err(Undelivered::Ended));
+}
+
+#[test]
+fn tickets_and_older_keys_of_the_sixth_release_keep_their_meaning() {
+    let ticket = Ticket { is_suspect: true, rereads: true, ..Ticket::lasting("key") };
+    check_wire("9ed75392/tickets", [("suspect_that_rereads", ticket)]);
+
+    let outcomes =
+        [(1, Outcome::Unanswered), (2, Outcome::Forgotten), (3, Outcome::Answered("a".into()))];
+    let [contents] = round_trip("9ed75392/attachments", || {
+        let (mut keys, mut space) = (OlderKeys::default(), usize::MAX);
+        for (key, outcome) in &outcomes {
+            keys.push(*key, outcome, 5);
+        }
+        [(
+            "with_older_keys",
+            Contents { older_keys: keys.chunks(&mut space), ..Contents::default() },
+        )]
+    });
+    let mut keys = OlderKeys::restore(contents.older_keys);
+    keys.expire(600_005);
+    for (key, outcome) in outcomes {
+        assert_eq!(keys.get(key), Some(outcome));
+    }
+    keys.expire(600_006);
+    assert_eq!(keys.get(1), None);
 }

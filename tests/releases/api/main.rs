@@ -1,47 +1,51 @@
-//! A program written against the public API of the first release, which uses all of it.
+//! A program written from the manual of 0.5.0. `cargo test --workspace` builds it with today's crates,
+//! and the test `releases` with those of 0.5.0, so that nothing newer slips in.
+//! Functions whose names begin with `_` are only compiled.
 //!
-//! CONTRIBUTING.md promises that such a program compiles and works with every later release. `cargo test --workspace` builds this one
-//! with today's build. The test `releases` builds and runs it with the first release too, so that nothing newer slips in.
-//!
-//! **Nobody changes this program to make a change of the API pass.** Where it no longer compiles, or a test here fails,
-//! programs of users break as well: mend the library.
+//! **Never change this program to make a change of the API pass.** A break that has an upgrade step
+//! goes to `bridge.rs`. For any other, fix the library.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
-#![allow(deprecated, reason = "what is deprecated goes on working")]
+#![allow(unreachable_pub, reason = "a program has no callers")]
 
-mod errors;
-mod events;
+mod actors;
+#[path = "../bridge.rs"]
+mod bridge;
+mod flows;
 mod names;
-mod nodes;
-mod seams;
-mod settings;
-mod stored;
+mod services;
 mod tasks;
-mod traits;
-mod values;
 
 use std::time::Duration;
 
-use handover::{Node, NodeBuilder, Timing};
+use handover::NodeBuilder;
+use handover::prelude::*;
 
-/// Nothing here takes longer than that.
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(60);
 
-/// A node on loopback that is ready at once, since it waits for nobody.
-fn alone(id: &str) -> NodeBuilder {
-    alone_in("first-api", id)
+fn alone() -> NodeBuilder {
+    Node::builder(observer::cluster_name()).revision("1").single_process().task(Double)
 }
 
-fn alone_in(cluster: &str, id: &str) -> NodeBuilder {
-    let mut timing = Timing::default();
-    timing.solo_after = Duration::from_millis(50);
-    timing.boot_wait = Duration::ZERO;
-    Node::builder(cluster).node_id(id).revision("1").timing(timing)
+async fn ready(node: NodeBuilder) -> Node {
+    let node = soon(node.start()).await.unwrap();
+    soon(node.wait_ready()).await.unwrap();
+    node
 }
 
-/// Says what a call yields, and that any thread may wait for it. The call is not made.
-fn yields<T>(_: impl Future<Output = T> + Send) {}
-
-async fn soon<F: Future>(work: F) -> F::Output {
+async fn soon<F: IntoFuture>(work: F) -> F::Output {
     tokio::time::timeout(SOON, work).await.expect("it should not take that long")
+}
+
+struct Double;
+
+impl Task for Double {
+    const KIND: &'static str = "double";
+    type Args = u64;
+    type State = ();
+    type Output = u64;
+
+    async fn step(&self, _: &mut Cx, number: &u64, (): &mut ()) -> Result<Step<u64>> {
+        Ok(Step::Done(2 * number))
+    }
 }

@@ -1,4 +1,4 @@
-//! Declared tasks beside a release that knows only `run`.
+//! Declared tasks in a deploy and its rollback.
 
 use crate::orders::{Script, Work};
 use crate::release::Builds;
@@ -7,7 +7,8 @@ use crate::{assert_understood, written};
 
 const NAMES: [&str; 4] = ["running", "failed", "paused", "new"];
 
-/// Deploys a build that declares the release's tasks, rolls it back, and deploys it again.
+/// Deploys a build that declares the tasks which the release has started with `run`. Then the release
+/// declares them, and today's build again.
 pub async fn adoption_and_rollback(workers: Workers, Builds { old, today }: Builds) {
     let mut next = workers.start("n1", &old, &[], &[]).await;
     let mut other = workers.start("n2", &old, &[&next], &[]).await;
@@ -23,19 +24,15 @@ pub async fn adoption_and_rollback(workers: Workers, Builds { old, today }: Buil
     let before_pause = workers.effects_of("paused");
 
     let declarations = Vec::from_iter(NAMES.into_iter().flat_map(|name| ["--declare", name]));
-    for (build, options) in [(&today, &declarations[..]), (&old, &[]), (&today, &declarations)] {
+    for build in [&today, &old, &today] {
         for id in ["n1", "n2"] {
             assert_eq!(next.stop().await, Some(0), "{}", workers.place.logged(id));
-            let replaced = workers.start(id, build, &[&other], options).await;
+            let replaced = workers.start(id, build, &[&other], &declarations).await;
             (next, other) = (other, replaced);
             workers.next_effect("running").await;
             workers.next_effect("new").await;
         }
-        match options.is_empty() {
-            // The release uses the arguments of the first start.
-            true => next.until(Work::State("failed".into()), "failed").await,
-            false => workers.next_effect("failed").await,
-        }
+        workers.next_effect("failed").await;
     }
     assert_eq!(workers.effects_of("paused"), before_pause);
 

@@ -17,12 +17,12 @@ async fn order(node: &mut Talker, work: FifthWork) -> String {
     node.ask(Work::Fifth(work)).await.unwrap()
 }
 
-async fn tell(node: &mut Talker, id: &str, note: &str, then: Then) -> Result<String, String> {
+pub async fn tell(node: &mut Talker, id: &str, note: &str, then: Then) -> Result<String, String> {
     let (id, note) = (id.into(), note.into());
     node.ask(Work::Fifth(FifthWork::Tell { id, note, then, reopens: false })).await
 }
 
-async fn assert_notes(node: &mut Talker, id: &str, notes: &str) {
+pub async fn assert_notes(node: &mut Talker, id: &str, notes: &str) {
     node.until(Work::Fifth(FifthWork::Notes(id.into())), notes).await;
 }
 

@@ -15,10 +15,15 @@ pub const THIRD: &str = "5d8bce0";
 pub const FOURTH: &str = "91730a90";
 /// The fifth release, 0.4.0.
 pub const FIFTH: &str = "62782459";
+/// The sixth release, 0.5.0.
+pub const SIXTH: &str = "9ed75392";
+/// The releases that have a folder of recordings, the oldest first.
+pub const RECORDED: [&str; 5] = [SECOND, THIRD, FOURTH, FIFTH, SIXTH];
 
 /// The files of a data directory.
-const FILES: [&str; 2] = ["identity", "checkpoints.redb"];
-/// As `api/stored.rs` has it.
+const FILES: [&str; 3] = ["identity", "checkpoints.redb", TOKENS];
+/// Releases before 0.5.0 lack this file.
+const TOKENS: &str = "tokens";
 const BLOCK: usize = 512;
 
 pub fn path(name: &str) -> PathBuf {
@@ -56,7 +61,7 @@ pub fn pack_directory(directory: &Path, name: &str) {
 /// Restores a data directory. Returns the time of its recording, in Unix milliseconds.
 pub fn unpack_directory(name: &str, directory: &Path) -> u64 {
     fs::create_dir(directory).unwrap();
-    for file in FILES {
+    for file in FILES.into_iter().filter(|file| *file != TOKENS || path(name).join(file).exists()) {
         let packed = fs::read(path(name).join(file)).unwrap();
         let (len, blocks) = packed.split_first_chunk().unwrap();
         let mut bytes = vec![0; u64::from_le_bytes(*len) as usize];

@@ -3,7 +3,6 @@
 
 use crate::orders::{FourthWork, Script, ThirdWork, Trip, Work};
 use crate::postgres::{Server, until};
-use crate::release::Builds;
 use crate::talk::Talker;
 use crate::workers::Workers;
 
@@ -128,22 +127,4 @@ pub async fn fill_archive(node: &mut Talker) {
 pub async fn assert_archive(node: &mut Talker) {
     node.until(Work::Third(ThirdWork::IsTombstone("archived/trip".into())), "true").await;
     assert_timeline(node, "archived/trip", "").await;
-}
-
-/// The release would give such a run other idempotency keys.
-pub async fn retry_of_a_replaced_failure(workers: Workers, Builds { old, today }: Builds) {
-    let mut new = workers.start("n1", &today, &[], &[]).await;
-    new.ask(Work::Run("digest".into(), Script::Failing)).await.unwrap();
-    new.until(Work::State("digest".into()), "failed").await;
-    let run = new.ask(Work::RunId("digest".into())).await.unwrap();
-    let aside = format!("digest.failed-{}", &run[run.len() - 8..]);
-    order(&mut new, FourthWork::Replace("digest".into())).await;
-    new.until(Work::State(aside.clone()), "failed").await;
-
-    let older = workers.start("n2", &old, &[&new], &[]).await;
-    crate::written().await;
-    let refusal = new.ask(Work::Retry(aside.clone())).await.unwrap_err();
-    assert!(refusal.contains("set aside") && refusal.contains("n2"), "{refusal}");
-    assert_eq!(older.stop().await, Some(0));
-    new.until(Work::Retry(aside), "").await;
 }

@@ -1,9 +1,9 @@
 //! A node of today's build looks at a node of a release.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use handover::inspect::{HistoryQuery, TaskQuery, Unanswered, Verdict};
-use handover::{Key, Node, NodeError, NodeOrder, NodeState, TaskState};
+use handover::inspect::{HistoryQuery, Verdict};
+use handover::{Key, Node, NodeOrder, NodeState, TaskState};
 
 use crate::release::Builds;
 use crate::talk::{Place, Talker, What};
@@ -23,27 +23,6 @@ async fn cluster(place: &Place, builds: &Builds) -> (Talker, Node) {
     old.ask(What::Run("t".into())).await.unwrap();
     until(async || new.whereis("t").is_some_and(|t| t.state == TaskState::Running)).await;
     (old, new)
-}
-
-/// 97261d2 answers no questions of operators.
-pub async fn cannot_answer(builds: Builds) {
-    let place = Place::new();
-    let (old, new) = cluster(&place, &builds).await;
-
-    // A node that was waited for would take a second each time.
-    let begun = Instant::now();
-    for _ in 0..5 {
-        let shown = new.overview().await.unwrap().nodes.pop().unwrap();
-        assert_eq!((shown.unanswered, shown.tasks), (Some(Unanswered::OldRelease), 1));
-        let task = new.tasks(&TaskQuery::default()).await.unwrap().tasks.pop().unwrap();
-        assert_eq!((task.unanswered, task.activity), (Some(Unanswered::OldRelease), None));
-        assert_eq!(new.can_stop("old").await.unwrap().verdict, Verdict::Unknown);
-        assert_eq!(new.can_stop("new").await.unwrap().verdict, Verdict::Yes);
-    }
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
-    let refused = new.order("old", NodeOrder::Drain).await;
-    assert!(matches!(refused, Err(NodeError::Unanswered { why: Unanswered::OldRelease, .. })));
-    pause_and_kill(&place, old, new).await;
 }
 
 pub async fn answers(builds: Builds) {

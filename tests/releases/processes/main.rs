@@ -1,14 +1,15 @@
 //! Today's build against the releases, as real processes: what CONTRIBUTING.md promises of a
 //! rolling deploy, of stored data, and to operators' scripts.
 //!
-//! Building a release takes a minute, and the history of this repository. Tests that need a release
-//! are skipped unless `RELEASES` is `newest`, `older`, `all`, or a list of commits.
+//! Building the last release takes a few minutes, and the history of this repository. Tests that need
+//! it are skipped unless `RELEASES` is `newest`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
 mod declared;
 mod fifth;
+mod first;
 mod fixtures;
 mod flags;
 mod fourth;
@@ -22,6 +23,7 @@ mod postgres;
 mod promises;
 mod release;
 mod schema;
+mod sixth;
 mod stored;
 mod superset;
 #[allow(dead_code, unreachable_pub, reason = "other tests use the rest of it")]
@@ -39,7 +41,7 @@ use anyhow::Result;
 use libtest_mimic::{Arguments, Completion, Trial};
 
 use self::postgres::Server;
-use self::release::{Builds, RELEASES, Release, today};
+use self::release::{Builds, NEWEST, Release, today};
 use self::support::bounded;
 use self::workers::Workers;
 
@@ -49,15 +51,15 @@ fn main() -> ExitCode {
         Ok(())
     })];
     tests.extend(promises::tests());
-    for release in &RELEASES {
-        tests.extend(of_the_library(release));
-        if release.has_all_crates {
-            tests.extend(of_recordings(release.commit));
-            tests.extend(of_all_crates(release));
-        }
-        if std::env::var_os("RECORD").is_some() {
-            tests.push(with_release(release, "record", record));
-        }
+    tests.push(trial("recorded_97261d2::data_directory_resumes_every_task", async || {
+        first::directory_opens().await;
+        Ok(())
+    }));
+    tests.extend(fixtures::RECORDED.into_iter().flat_map(of_recordings));
+    tests.extend(of_the_library(&NEWEST));
+    tests.extend(of_all_crates(&NEWEST));
+    if std::env::var_os("RECORD").is_some() {
+        tests.push(with_release(&NEWEST, "record", record));
     }
     let mut arguments = Arguments::from_args();
     // They mostly wait.
@@ -104,20 +106,21 @@ fn of_the_library(release: &'static Release) -> Vec<Trial> {
             Ok(())
         })
     }
-    let inspect = async |builds| match release.has_all_crates {
-        true => inspect::answers(builds).await,
-        false => inspect::cannot_answer(builds).await,
-    };
     let (ledger, talker) = ("ledger_node", "talker");
     vec![
         both(release, "deploy_and_rollback_leave_every_ledger_exact", ledger, tasks::deploys),
         both(release, "tasks_of_a_killed_node_resume_at_the_other_build", ledger, tasks::killed),
         both(release, "pause_resume_and_cancel_work_from_the_other_build", ledger, tasks::orders),
         both(release, "names_calls_and_locks_work_between_the_builds", talker, tasks::names),
-        both(release, "holders_of_a_lock_converge_by_the_old_order", talker, tasks::old_order),
+        both(
+            release,
+            "later_holder_keeps_a_lock_or_name_in_both_builds",
+            talker,
+            tasks::later_holder,
+        ),
         both(release, "data_directory_survives_deploy_and_rollback", talker, tasks::data_directory),
-        both(release, "old_node_is_inspected_as_far_as_it_answers", talker, inspect),
-        with_release(release, "api_programs_pass", async |release| Ok(release.test_api()?)),
+        both(release, "old_node_is_inspected_and_obeys", talker, inspect::answers),
+        with_release(release, "api_program_passes", async |release| Ok(release.test_api()?)),
     ]
 }
 
@@ -141,22 +144,12 @@ fn of_all_crates(release: &'static Release) -> Vec<Trial> {
             .await;
             Ok(())
         }),
-    ];
-    if release.commit == fixtures::SECOND {
-        let name = "rollback_wakes_sleepers_and_leaves_large_args_waiting";
-        tests.push(with_release(release, name, async |release| {
-            let workers = Workers::new(release.commit, Some(server().await?));
-            workers::rollback_of_new_stages(workers, release.and_today("worker")?).await;
-            Ok(())
-        }));
-    } else {
-        let name = "tombstones_travel_in_both_directions";
-        tests.push(with_release(release, name, async |release| {
+        with_release(release, "tombstones_travel_in_both_directions", async |release| {
             let workers = Workers::new(release.commit, None);
             third::tombstones_travel(workers, release.and_today("worker")?).await;
             Ok(())
-        }));
-    }
+        }),
+    ];
     for (with, has_store) in [("a_queue", false), ("postgres", true)] {
         let workers = async move || -> Result<Workers, Stop> {
             Ok(Workers::new(release.commit, if has_store { Some(server().await?) } else { None }))
@@ -166,22 +159,11 @@ fn of_all_crates(release: &'static Release) -> Vec<Trial> {
             workers::deploys(workers().await?, release.and_today("worker")?).await;
             Ok(())
         }));
-        if release.commit == fixtures::FOURTH {
-            let name = format!("retry_of_a_replaced_failure_with_{with}_waits_for_the_deploy");
-            tests.push(with_release(release, &name, async move |release| {
-                fourth::retry_of_a_replaced_failure(workers().await?, release.and_today("worker")?)
-                    .await;
-                Ok(())
-            }));
-        }
-        if release.commit == fixtures::FIFTH {
-            let name = format!("declared_tasks_with_{with}_are_adopted_and_survive_a_rollback");
-            tests.push(with_release(release, &name, async move |release| {
-                declared::adoption_and_rollback(workers().await?, release.and_today("worker")?)
-                    .await;
-                Ok(())
-            }));
-        }
+        let name = format!("declared_tasks_with_{with}_are_adopted_and_survive_a_rollback");
+        tests.push(with_release(release, &name, async move |release| {
+            declared::adoption_and_rollback(workers().await?, release.and_today("worker")?).await;
+            Ok(())
+        }));
         let name = format!("takeover_with_{with}_works_in_both_directions");
         tests.push(with_release(release, &name, async move |release| {
             let Builds { old, today } = release.and_today("worker")?;
@@ -195,14 +177,9 @@ fn of_all_crates(release: &'static Release) -> Vec<Trial> {
 
 /// Writes the recordings of a release that `tests/fixtures/v1` lacks.
 async fn record(release: &'static Release) -> Result<(), Stop> {
-    let lacking = |name: String| Some(name).filter(|name| !fixtures::path(name).exists());
-    if !release.has_all_crates {
-        if let Some(name) = lacking("directory".into()) {
-            tasks::record(release.program("talker")?, &name).await;
-        }
-        return Ok(());
-    }
-    let lacking = |name| lacking(format!("{}/{name}", release.commit));
+    let lacking = |name| {
+        Some(format!("{}/{name}", release.commit)).filter(|name| !fixtures::path(name).exists())
+    };
     let (worker, program) = (release.program("worker")?, release.program("handover")?.program);
     if let Some(name) = lacking("flags") {
         flags::record(&program, &name);
@@ -251,7 +228,7 @@ fn with_release(
 ) -> Trial {
     let prepare = || match release.is_selected()? {
         true => Ok(release.build()?),
-        false => Err(Stop::Skipped("builds a release: set RELEASES=all")),
+        false => Err(Stop::Skipped("builds a release: set RELEASES=newest")),
     };
     trial_after(&format!("{}::{name}", release.commit), prepare, async move || test(release).await)
 }
@@ -298,7 +275,8 @@ fn assert_understood(log: &str) {
     assert!(log.contains("listening"), "it should log: {log}");
     let is_bad = |line: &&str| {
         let warns = [" WARN ", "ERROR "].iter().any(|level| line.contains(level));
-        let of_others = ["handover::gossip: ", "handover::link: ", "damage in the data directory"];
+        let of_others =
+            ["handover::gossip: ", "handover::link: ", "damage in the data directory", "`tokens`"];
         let counts = line.starts_with("counted: ") && FORM.iter().any(|why| line.ends_with(why));
         warns && of_others.iter().any(|part| line.contains(part)) || counts
     };

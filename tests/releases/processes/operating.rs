@@ -11,14 +11,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::sleep;
 
-use crate::fixtures::{self, SECOND};
-use crate::orders::{CHANGE_TOKEN, DATA_TOKEN, READ_TOKEN, Script, Work};
+use crate::orders::{CHANGE_TOKEN, DATA_TOKEN, READ_TOKEN, Script, SixthWork, Work};
 use crate::postgres::{SOON, until};
 use crate::superset::Match;
 use crate::support::Build;
 use crate::talk::Talker;
 use crate::workers::{SCHEDULE, Workers};
-use crate::{fifth, fourth, third, written};
+use crate::{fifth, fixtures, fourth, sixth, third, written};
 
 /// The inputs of a recording. A replay takes its steps from the recording.
 ///
@@ -110,6 +109,13 @@ const STEPS: &[&str] = &[
     "POST /api/node/stop-waiting?node=n2",
     "POST /api/node/stop-waiting?node=unknown",
     "handover stop-waiting n2",
+    "GET /api/names",
+    "GET /api/names?prefix=lead&kind=lock&limit=5",
+    "handover names lead --kind lock",
+    "handover why leader",
+    "handover why account/bounced",
+    "POST /api/task/drop-dead-letters?name=account/open",
+    "!handover drop-dead-letters account/bounced",
     "!POST /api/task/retry?name=trip/failed&from=charge",
     "GET /api/task?name=trip/failed",
     "!handover retry trip/failed --from hotel",
@@ -242,6 +248,10 @@ impl Session {
         }
         if workers.has_fifth() {
             fifth::fill_idle(&mut first).await;
+        }
+        if workers.has_sixth() {
+            sixth::fill(&mut first).await;
+            sixth::order(&mut first, SixthWork::Lock("leader".into())).await;
         }
         first.ask(Work::Run("retrying".into(), Script::Retrying)).await.unwrap();
         let events = send(&address, "GET /api/events", CHANGE_TOKEN).await;
@@ -422,10 +432,7 @@ async fn try_replay(release: &'static str, worker: &Build, program: &Path) -> Re
             false => eventually(async || compare(Match::Settled).await.0).await,
         }
     }
-    let released = match worker.revision {
-        SECOND => recorded("metrics"),
-        _ => with_histograms(&recorded("metrics")),
-    };
+    let released = with_histograms(&recorded("metrics"));
     eventually(async || {
         let today = session.metrics().await;
         let missing = released.lines().find(|line| !today.contains(*line));

@@ -1,4 +1,4 @@
-//! The programs of the releases, built from the history of this repository.
+//! The programs of the last release, built from the history of this repository.
 
 use std::env::consts::EXE_SUFFIX;
 use std::fs;
@@ -8,22 +8,14 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use crate::fixtures::{FIFTH, FOURTH, SECOND, THIRD};
+use crate::fixtures::SIXTH;
 use crate::support::{Build, example};
 
-/// All releases, the oldest first.
-pub static RELEASES: [Release; 5] = [
-    Release::new("97261d2", false),
-    Release::new(SECOND, true),
-    Release::new(THIRD, true),
-    Release::new(FOURTH, true),
-    Release::new(FIFTH, true),
-];
+/// The only release whose programs run beside today's.
+pub static NEWEST: Release = Release { commit: SIXTH, built: OnceLock::new() };
 
 pub struct Release {
     pub commit: &'static str,
-    /// It has the crates for the admin router, the program `handover`, Postgres and schedules.
-    pub has_all_crates: bool,
     built: OnceLock<Result<(), String>>,
 }
 
@@ -52,27 +44,15 @@ pub fn today(name: &str) -> Build {
 }
 
 impl Release {
-    const fn new(commit: &'static str, has_all_crates: bool) -> Self {
-        Self { commit, has_all_crates, built: OnceLock::new() }
-    }
-
-    /// Whether the variable `RELEASES` names this release: `newest`, `older`, `all`, or commits
-    /// with commas between them.
+    /// Whether the variable `RELEASES` asks for the build of this release.
     pub fn is_selected(&self) -> Result<bool> {
-        let is_newest = RELEASES.last().is_some_and(|newest| newest.commit == self.commit);
-        match std::env::var("RELEASES").unwrap_or_default().as_str() {
-            "" => Ok(false),
-            "newest" => Ok(is_newest),
-            "older" => Ok(!is_newest),
-            "all" => Ok(true),
-            commits => commits.split(',').try_fold(false, |is_named, commit| {
-                ensure!(
-                    RELEASES.iter().any(|release| release.commit == commit),
-                    "RELEASES has {commit:?}: give newest, older, all, or a list of commits"
-                );
-                Ok(is_named || commit == self.commit)
-            }),
-        }
+        let value = std::env::var("RELEASES").unwrap_or_default();
+        ensure!(
+            ["", "newest", self.commit].contains(&value.as_str()),
+            "RELEASES is {value:?}: give newest, or its commit {}",
+            self.commit
+        );
+        Ok(!value.is_empty())
     }
 
     /// A program of this release.
@@ -86,10 +66,10 @@ impl Release {
         Ok(Builds { old: self.program(name)?, today: today(name) })
     }
 
-    /// Runs the programs that are written against the API of this release, and of those before it.
+    /// Runs the program that is written against the API of this release.
     pub fn test_api(&self) -> Result<()> {
         self.build()?;
-        self.cargo(&["test", "--quiet", "--test", "*_api"])
+        self.cargo(&["test", "--quiet", "--test", "api"])
     }
 
     /// Takes a minute the first time, and later as long as `cargo` needs to find no change.
@@ -120,7 +100,7 @@ impl Release {
             }
         }
         cargo.env("CARGO_INCREMENTAL", "0").current_dir(checkout());
-        cargo.args(what).arg("--all-features");
+        cargo.args(what);
         cargo.arg("--manifest-path").arg(self.folder()?.join("programs/Cargo.toml"));
         run(cargo.arg("--target-dir").arg(target()?))
     }
@@ -145,11 +125,10 @@ impl Release {
 
     /// With the release's versions of dependencies, and today's optimisation of them.
     fn write_manifest(&self) -> Result<()> {
-        let mut manifest = include_str!("programs.toml").to_owned();
-        let own = format!("tests/releases/processes/{}.toml", self.commit);
-        manifest += &fs::read_to_string(checkout().join(own))?;
         let checkout_text = checkout().to_str().context("a path in UTF-8")?;
-        manifest = manifest.replace("COMMIT", self.commit).replace("CHECKOUT", checkout_text);
+        let mut manifest = include_str!("programs.toml")
+            .replace("COMMIT", self.commit)
+            .replace("CHECKOUT", checkout_text);
         let today = fs::read_to_string(checkout().join("Cargo.toml"))?;
         for section in today.split("\n[").filter(|section| section.starts_with("profile.")) {
             manifest += &format!("\n[{section}");

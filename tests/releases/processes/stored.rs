@@ -9,19 +9,21 @@ use crate::postgres::{Server, until};
 use crate::support::Build;
 use crate::talk::Talker;
 use crate::workers::{SCHEDULE, Workers, assert_output};
-use crate::{assert_understood, fifth, fourth, third, written};
+use crate::{assert_understood, fifth, fourth, sixth, third, written};
 
 /// The delay of the task that is not due when the node is killed, and is due when it restarts.
 const OVERDUE_SECONDS: u64 = 20;
 
 /// Writes the fixture `name` with a worker of the newest release.
 pub async fn record(workers: Workers, old: Build, name: &str) {
-    let mut node = workers.start("n1", &old, &[], &["--schedule"]).await;
+    let options = [&["--schedule"], &sixth::DECLARED[..]].concat();
+    let mut node = workers.start("n1", &old, &[], &options).await;
     if workers.database.is_none() {
         fourth::fill_archive(&mut node).await;
         third::fill_archive(&mut node).await;
     }
     workers.fill(&mut node).await;
+    sixth::fill_declared(&workers, &mut node).await;
     if workers.database.is_some() {
         third::fill_database(&workers, &mut node).await;
         fifth::fill_database(&workers, &mut node, &old).await;
@@ -67,7 +69,7 @@ pub async fn directory_opens(release: &'static str, today: Build) {
     let (workers, name) = (Workers::new(release, None), format!("{release}/directory"));
     let written_ms = fixtures::unpack_directory(&name, &workers.place.path().join("n1"));
     let clock = (written_ms + 1000 * OVERDUE_SECONDS).to_string();
-    let mut node = workers.start("n1", &today, &[], &["--schedule", "--clock", &clock]).await;
+    let mut node = reopen(&workers, "n1", &today, &["--clock", &clock]).await;
     assert_resumes(&workers, &mut node, &name, &today).await;
     if workers.has_third() {
         third::finish_archive(&mut node, release, today.revision).await;
@@ -100,7 +102,7 @@ pub async fn database_opens(release: &'static str, server: Server, today: Build)
     if workers.has_fifth() {
         fifth::assert_rows(workers.database.as_ref().unwrap()).await;
     }
-    let mut node = workers.start("n2", &today, &[], &["--schedule"]).await;
+    let mut node = reopen(&workers, "n2", &today, &[]).await;
     assert_resumes(&workers, &mut node, &format!("{release}/postgres"), &today).await;
     assert_output(&mut node, "from-sql", "today to today").await;
     if workers.has_third() {
@@ -116,13 +118,17 @@ pub async fn restore(release: &str, server: &Server) {
     server.execute("select handover.restored()").await;
 }
 
+async fn reopen(workers: &Workers, id: &str, today: &Build, options: &[&str]) -> Talker {
+    let declared = if workers.has_sixth() { sixth::STILL_DECLARED } else { &[] };
+    workers.start(id, today, &[], &[&["--schedule"], declared, options].concat()).await
+}
+
 async fn assert_resumes(workers: &Workers, node: &mut Talker, fixture: &str, today: &Build) {
     workers.assert_filled(node).await;
     let recorded = fixtures::read(&format!("{fixture}/effects"));
     let resumed = recorded.lines().map(|line| line.split_once(' ').unwrap());
-    for (task, key) in
-        resumed.filter(|(task, _)| !["tick", "paused", "cancelled", "cancelling"].contains(task))
-    {
+    let stopped = ["tick", "paused", "cancelled", "cancelling", sixth::CANCELLED, sixth::REMOVED];
+    for (task, key) in resumed.filter(|(task, _)| !stopped.contains(task)) {
         until(task, async || !workers.effects_of(task).is_empty()).await;
         assert_eq!(workers.effects_of(task)[0], key, "the idempotency key of {task}");
     }
@@ -139,6 +145,9 @@ async fn assert_resumes(workers: &Workers, node: &mut Talker, fixture: &str, tod
     }
 
     workers.finish(node, &Build { revision: workers.release, ..today.clone() }, today).await;
+    if workers.has_sixth() {
+        sixth::finish_declared(node, workers.release, today.revision).await;
+    }
     for name in ["ready", "overdue"] {
         assert_output(node, name, "today to today").await;
     }

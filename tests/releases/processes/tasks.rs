@@ -1,4 +1,4 @@
-//! Tasks, names and data directories between a release and today's build. Every release has them.
+//! Tasks, names and data directories between a release and today's build.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::support::meter::Cause;
 use crate::support::protocol::{Command, Event};
 use crate::support::{Build, Cluster, Setup};
 use crate::talk::{Place, Talker, What};
-use crate::{assert_understood, fixtures, written};
+use crate::{assert_understood, written};
 
 /// How many steps lie between two forced checkpoints.
 const FORCED: u64 = 10;
@@ -171,34 +171,33 @@ pub async fn names(Builds { old: released, today }: Builds) {
     }
 }
 
-/// A holder of either build stalls, and a node of the other acquires its lock.
-pub async fn old_order(Builds { old: released, today }: Builds) {
+/// A holder of either build stalls, and a node of the other acquires its lock. Then each replaces the other's name.
+pub async fn later_holder(Builds { old: released, today }: Builds) {
     let place = Place::new();
     let mut old = Talker::start(&place, "old", &released, &[]).await;
     let mut new = Talker::start(&place, "new", &today, &[&old]).await;
     let mut third = Talker::start(&place, "third", &today, &[&old, &new]).await;
-    let stall = async |id: &str, earlier: &mut Talker, later: &mut Talker, third: &mut Talker| {
-        let (lock, find) = (|| What::Lock(id.into()), || What::Find(id.into()));
-        earlier.ask(lock()).await.unwrap();
-        later.until(find(), id).await;
+    let mut contend = async |earlier: (&str, &mut Talker), later: (&str, &mut Talker)| {
+        let ((first, earlier), (second, later)) = (earlier, later);
+        let (lock, user) = (format!("lock-of-{first}"), format!("user-of-{first}"));
+        earlier.ask(What::Lock(lock.clone())).await.unwrap();
+        later.until(What::Find(lock.clone()), first).await;
         earlier.signal(Signal::STOP);
-        later.ask(lock()).await.unwrap();
+        later.ask(What::Lock(lock.clone())).await.unwrap();
         earlier.signal(Signal::CONT);
-        later.until(find(), id).await;
-        third.until(find(), id).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(earlier.ask(find()).await.as_deref(), Ok(id));
-        earlier.ask(What::Release(id.into())).await.unwrap();
-        // The later holder has lost the lock, so the name is free.
-        later.until(find(), "").await;
-    };
-    stall("new", &mut new, &mut old, &mut third).await;
-    stall("old", &mut old, &mut new, &mut third).await;
+        earlier.until(What::Find(lock.clone()), second).await;
 
-    let refusal = new.ask(What::Replace("user".into())).await.unwrap_err();
-    assert!(refusal.starts_with("old runs a release"), "{refusal}");
-    assert_eq!(old.stop().await, Some(0));
-    new.until(What::Replace("user".into()), "").await;
+        earlier.ask(What::Serve(user.clone())).await.unwrap();
+        later.until(What::Find(user.clone()), first).await;
+        later.ask(What::Replace(user.clone())).await.unwrap();
+        for node in [earlier, later, &mut third] {
+            for name in [&lock, &user] {
+                node.until(What::Find(name.clone()), second).await;
+            }
+        }
+    };
+    contend(("new", &mut new), ("old", &mut old)).await;
+    contend(("old", &mut old), ("new", &mut new)).await;
     for id in ["old", "new"] {
         assert_understood(&place.logged(id));
     }
@@ -254,38 +253,25 @@ pub async fn data_directory(Builds { old: released, today }: Builds) {
 /// Leaves a task in each state.
 async fn fill(node: &mut Talker, of: &str) {
     for state in ["running", "paused", "finished", "failed"] {
-        leave(node, &format!("{state}-{of}"), state, "grow").await;
+        leave(node, &format!("{state}-{of}"), state).await;
     }
     written().await;
 }
 
 /// Starts a task, and leaves it in that state after two messages.
-async fn leave(node: &mut Talker, name: &str, state: &str, second: &str) {
+async fn leave(node: &mut Talker, name: &str, state: &str) {
     let tell = |text: &str| What::Tell(name.into(), text.into());
     node.ask(What::Run(name.into())).await.unwrap();
-    for (count, text) in [("1", "count"), ("2", second)] {
+    for (count, text) in [("1", "count"), ("2", "grow")] {
         node.until(tell(text), count).await;
     }
     match state {
         "paused" => drop(node.ask(What::Pause(name.into())).await.unwrap()),
-        "parked" => drop(node.ask(tell("burst")).await.unwrap()),
         "finished" => drop(node.ask(tell("end")).await.unwrap()),
         "failed" => drop(node.ask(tell("fail")).await.unwrap_err()),
         _ => {}
     }
     node.until(What::State(name.into()), state).await;
-}
-
-/// Writes the data directory that `api/stored.rs` opens.
-pub async fn record(released: Build, name: &str) {
-    let place = Place::new();
-    let mut node = Talker::start(&place, "n1", &released, &[]).await;
-    for state in ["running", "paused", "parked", "finished", "failed"] {
-        leave(&mut node, state, state, "count").await;
-    }
-    written().await;
-    node.kill().await;
-    fixtures::pack_directory(&place.path().join("n1"), name);
 }
 
 /// All of that is still there, and the one that runs goes on with its next message.

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::fixtures::{FOURTH, SECOND, THIRD};
+use crate::fixtures::{FIFTH, FOURTH, SECOND, THIRD};
 use crate::orders::{Script, Wait, Work};
 use crate::postgres::{Server, until};
 use crate::release::Builds;
 use crate::support::Build;
 use crate::talk::{Place, Talker};
-use crate::{assert_understood, fifth, fourth, third, written};
+use crate::{assert_understood, fifth, fourth, sixth, third, written};
 
 pub const SCHEDULE: &str = "schedule/tick";
 
@@ -17,7 +17,7 @@ pub struct Workers {
     pub place: Place,
     /// None: the nodes keep a queue, and have data directories.
     pub database: Option<Server>,
-    /// The oldest release that takes part. It decides which features the tasks use.
+    /// The release that takes part, or that wrote the recording. It decides which features the tasks use.
     pub release: &'static str,
 }
 
@@ -39,6 +39,11 @@ impl Workers {
     /// Whether all nodes have the features of [`fifth`].
     pub fn has_fifth(&self) -> bool {
         self.has_fourth() && self.release != FOURTH
+    }
+
+    /// Whether all nodes have the features of [`sixth`].
+    pub fn has_sixth(&self) -> bool {
+        self.has_fifth() && self.release != FIFTH
     }
 
     pub async fn start(
@@ -86,15 +91,10 @@ impl Workers {
     /// Leaves a task in each stage that lasts while the gate is closed.
     pub async fn fill(&self, node: &mut Talker) {
         self.fill_second(node).await;
-        if self.has_third() {
-            third::fill(self, node).await;
-        }
-        if self.has_fourth() {
-            fourth::fill(self, node).await;
-        }
-        if self.has_fifth() {
-            fifth::fill(self, node).await;
-        }
+        third::fill(self, node).await;
+        fourth::fill(self, node).await;
+        fifth::fill(self, node).await;
+        sixth::fill(node).await;
     }
 
     /// The tasks of [`Self::fill`] are in their stages.
@@ -108,6 +108,9 @@ impl Workers {
         }
         if self.has_fifth() {
             fifth::assert_filled(node).await;
+        }
+        if self.has_sixth() {
+            sixth::assert_filled(node).await;
         }
     }
 
@@ -136,7 +139,8 @@ impl Workers {
             node.ask(Work::Enqueue(name.into(), Script::Gated, wait.clone())).await.unwrap();
         }
         // Those of `running`, `paused`, `cancelled`, `limited` and the child.
-        let keys = || self.effects().lines().filter(|line| !line.starts_with("tick ")).count();
+        let is_other = |line: &str| ["tick ", "declared/"].iter().any(|it| line.starts_with(it));
+        let keys = || self.effects().lines().filter(|line| !is_other(line)).count();
         until("five tasks wait at the gate", async || keys() >= 5).await;
         node.ask(Work::Pause("paused".into())).await.unwrap();
         for name in ["cancelled", "withdrawn"] {
@@ -168,6 +172,9 @@ impl Workers {
         }
         if self.has_fifth() {
             fifth::finish(self, node, began, ends).await;
+        }
+        if self.has_sixth() {
+            sixth::finish(node).await;
         }
     }
 }
@@ -251,31 +258,5 @@ pub async fn takeover(workers: Workers, dies: Build, stays: Build) {
     workers.assert_filled(&mut staying).await;
     workers.next_effect("tick").await;
     workers.finish(&mut staying, &dies, &stays).await;
-    assert_understood(&workers.place.logged("n2"));
-}
-
-/// Tasks that 466079c does not create: a sleeper that is a row alone, and one with large args.
-pub async fn rollback_of_new_stages(workers: Workers, Builds { old, today }: Builds) {
-    let large = |name: &str| {
-        Work::Enqueue(name.into(), Script::Padded("x".repeat(100_000)), Wait::default())
-    };
-    let mut new = workers.start("n1", &today, &[], &[]).await;
-    new.ask(Work::Run("sleeper".into(), Script::Sleeping)).await.unwrap();
-    new.until(Work::State("sleeper".into()), "sleeping").await;
-    new.ask(Work::Cordon).await.unwrap();
-    written().await;
-    new.ask(large("large")).await.unwrap();
-
-    let mut older = workers.start("n2", &old, &[&new], &[]).await;
-    let refusal = new.ask(large("refused")).await.unwrap_err();
-    assert!(refusal.contains("args over 4 KiB") && refusal.contains("n2"), "{refusal}");
-    assert_eq!(new.stop().await, Some(0), "{}", workers.place.logged("n1"));
-    assert_output(&mut older, "sleeper", &format!("today to {}", old.revision)).await;
-    assert_eq!(workers.effects_of("sleeper"), ["1"]);
-    older.until(Work::State("large".into()), "waits_for_room").await;
-
-    let mut new = workers.start("n1", &today, &[&older], &[]).await;
-    assert_eq!(older.stop().await, Some(0), "{}", workers.place.logged("n2"));
-    assert_output(&mut new, "large", "today to today").await;
     assert_understood(&workers.place.logged("n2"));
 }

@@ -1,4 +1,4 @@
-//! The auction of the examples, which needs calls that 91730a90 lacks.
+//! The auction of the examples.
 
 #[path = "../../../examples/auction/auction.rs"]
 mod auction;

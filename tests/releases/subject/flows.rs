@@ -1,4 +1,4 @@
-//! The subject's flows, which need calls that 5d8bce0 lacks.
+//! The subject's flows.
 
 #![allow(deprecated, reason = "`Repeat::round` must keep working")]
 

@@ -1,16 +1,14 @@
 //! The node that the tests in `processes/promises` put under faults. It is also built with the
-//! crates of each release since 5d8bce0: later calls are behind the features `fourth` and `fifth`.
+//! crates of the last release.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
-#[cfg(feature = "fifth")]
 mod auctions;
-#[cfg(feature = "fourth")]
+#[path = "../bridge.rs"]
+mod bridge;
 mod flows;
-#[cfg(feature = "fifth")]
 mod payments;
 mod protocol;
-#[cfg(feature = "fourth")]
 mod rooms;
 mod task;
 #[path = "../../../examples/ledger_node/timing.rs"]
@@ -29,6 +27,7 @@ use handover_postgres::Postgres;
 use observer::stdio::{commands, say};
 use tokio::time::timeout;
 
+use self::bridge::Building;
 use self::protocol::{Answer, Call, Command, End, Event, Plan, Request};
 use self::task::{NOTE, Planned};
 
@@ -75,11 +74,9 @@ async fn main() -> anyhow::Result<ExitCode> {
     });
     let waiter = node.clone();
     tokio::spawn(async move { waiter.wait_ready().await.map(|()| say(&Event::Ready)) });
-    let report = node.drain_on(handover::signal::term_or_int()).await;
-    #[cfg(feature = "fourth")]
+    node.drain_on(handover::signal::term_or_int()).await;
     rooms::IS_LEAVING.store(true, std::sync::atomic::Ordering::SeqCst);
-    node.leave().await?;
-    Ok(report.exit_code())
+    bridge::leave(&node).await
 }
 
 async fn start(options: Options) -> anyhow::Result<Node> {
@@ -90,17 +87,13 @@ async fn start(options: Options) -> anyhow::Result<Node> {
         .key(Key::from_secret(&options.secret)?)
         .seeds(Seeds::Addresses(options.seed))
         .timing(timing::timing(Mode::Available, None, None, None))
+        .in_memory()
+        .without_waits()
         .accept_delay(Duration::ZERO);
-    let node = if options.web { node } else { node.task(Planned) };
-    #[cfg(feature = "fourth")]
-    let node = match options.web {
-        true => node,
-        false => node.task(flows::Booking).task(flows::Digest).task(rooms::Room),
-    };
-    #[cfg(feature = "fifth")]
     let node = if options.web {
         node
     } else {
+        let node = node.task(Planned).task(flows::Booking).task(flows::Digest).task(rooms::Room);
         auctions::register(node).actor(payments::Payer).actor(payments::Payee)
     };
     let node = match options.data {
@@ -115,18 +108,14 @@ async fn start(options: Options) -> anyhow::Result<Node> {
 }
 
 async fn serve(node: &Node, target: &str, call: Call) -> Answer {
-    #[cfg(feature = "fourth")]
     match call {
         Call::FollowUp(value) => {
             let digest = node.get::<flows::Digest>(target);
             let sending = digest.signal(NOTE, value).key(value.to_string());
             return answer(sending.or_follow_up(()).await, is_signal_unknown);
         }
-        #[cfg(feature = "fifth")]
         Call::Bid(cents) => return auctions::bid(node, target, cents).await,
-        #[cfg(feature = "fifth")]
         Call::Pay(payment) => return payments::pay(node, target, payment).await,
-        #[cfg(feature = "fifth")]
         Call::Audit => {
             let audit = payments::audit(node, target).await;
             return audit.unwrap_or_else(|error| Answer::Unknown(error.to_string()));
@@ -167,7 +156,7 @@ where
         | Call::Audit
         | Call::Say(_)
         | Call::Lines
-        | Call::Follow { .. } => Answer::Refused("this build lacks the call".to_owned()),
+        | Call::Follow { .. } => Answer::Refused("this kind lacks the call".to_owned()),
         Call::Why => {
             let info = node.task(target).info().await;
             Answer::Unknown(format!("{:?}", info.map(|it| (it.state, it.node, it.why.text))))

@@ -1,4 +1,4 @@
-//! The subject's room, and the calls to it. They need calls that 5d8bce0 lacks.
+//! The subject's room, and the calls to it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,6 +9,8 @@ use handover::events::{EventPosition, Update};
 use handover::prelude::*;
 use tokio::time::{Instant, timeout_at};
 
+#[allow(unused_imports, reason = "a build may have the method")]
+use crate::bridge::Answering;
 use crate::protocol::Answer;
 
 /// With a store, a room becomes a row after this long without a call.

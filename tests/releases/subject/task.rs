@@ -1,4 +1,4 @@
-//! The subject's kind of task that every build has. It reports each effect before it goes on, so that a killed
+//! The subject's plain kind of task. It reports each effect before it goes on, so that a killed
 //! process has hidden none.
 
 use std::time::Duration;

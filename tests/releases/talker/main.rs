@@ -1,8 +1,10 @@
 //! A node that is told what to do with names, calls, locks and messages. `tests/releases` builds this program with today's
-//! library and with that of each release: it uses nothing that came after 97261d2, except behind a feature.
+//! library and with that of the last release.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
+#[path = "../bridge.rs"]
+mod bridge;
 mod protocol;
 mod rejected;
 #[path = "../../../examples/ledger_node/timing.rs"]
@@ -21,6 +23,9 @@ use clap::Parser;
 use handover::{Cx, Error, Key, Mode, Node, Seeds, Step, Task, signal};
 use observer::stdio::{commands, say};
 
+#[allow(unused_imports, reason = "a build may have the method")]
+use self::bridge::Answering;
+use self::bridge::Building;
 use self::protocol::{Event, Order, What};
 
 #[derive(Debug, Parser)]
@@ -58,6 +63,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         .data_dir(&options.data_dir)
         .seeds(Seeds::Addresses(options.seed))
         .timing(timing::timing(Mode::Available, None, None, None))
+        .without_waits()
         .task(Count)
         .start()
         .await?;
@@ -83,9 +89,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     node.names().ready().await?;
     say(&Event::Ready);
 
-    let report = node.drain_on(signal::term_or_int()).await;
-    node.leave().await?;
-    Ok(report.exit_code())
+    node.drain_on(signal::term_or_int()).await;
+    bridge::leave(&node).await
 }
 
 /// A task that counts what it is told.
@@ -93,9 +98,6 @@ struct Count;
 
 /// How much ballast the state has after the message `grow`: more than an output may have.
 const BALLAST: usize = 100_000;
-
-/// How much it has after the message `burst`: more than a checkpoint may have.
-const TOO_MUCH: usize = (64 << 20) + 1;
 
 impl Task for Count {
     const KIND: &'static str = "count";
@@ -116,14 +118,12 @@ impl Task for Count {
         if request.message == "fail" {
             return Err(Error::fatal("it was told to fail"));
         }
-        match request.message.as_str() {
-            "grow" => *ballast = "x".repeat(BALLAST),
-            "burst" => *ballast = "x".repeat(TOO_MUCH),
-            _ => {}
+        if request.message == "grow" {
+            *ballast = "x".repeat(BALLAST);
         }
         *count += 1;
         let ends = request.message == "end";
-        request.answer(*count);
+        request.answer_unsaved(*count);
         cx.checkpoint_now();
         Ok(if ends { Step::Done(*count) } else { Step::More })
     }
@@ -166,13 +166,10 @@ impl Talker {
                 self.keep(name, lock);
                 token.to_string()
             }
-            #[cfg(feature = "sixth")]
             What::Replace(name) => {
                 let registration = names.replacing().register(&name, &self.id).await?;
                 self.keep(name, registration)
             }
-            #[cfg(not(feature = "sixth"))]
-            What::Replace(name) => anyhow::bail!("this release cannot replace {name}"),
             What::Release(name) => {
                 drop(self.held.lock().unwrap_or_else(PoisonError::into_inner).remove(&name));
                 done

@@ -35,14 +35,14 @@ pub enum What {
     Publish(String, String),
     /// Wait for a lock; the answer is the epoch of its token.
     Lock(String),
-    /// Take a name from its holder. Only today's build can.
+    /// Take a name from its holder.
     Replace(String),
     /// Drop what is held under a name.
     Release(String),
     /// Start a task that counts its messages.
     Run(String),
-    /// Send a message to it: the answer is the count. `grow` makes its state long, `burst` too long to be kept, `end`
-    /// finishes it, and `fail` is an error.
+    /// Send a message to it: the answer is the count. `grow` makes its state long, `end` finishes it,
+    /// and `fail` is an error.
     Tell(String, String),
     /// Pause it.
     Pause(String),

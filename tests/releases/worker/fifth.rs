@@ -1,5 +1,4 @@
-//! A worker's actors, its feed, and a flow that finishes after its undos. These came with 62782459:
-//! use nothing that came later.
+//! A worker's actors, its feed, and a flow that finishes after its undos. These came with 62782459.
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
@@ -14,6 +13,8 @@ use handover::inspect::TaskQuery;
 use handover::prelude::*;
 
 use crate::Worker;
+#[allow(unused_imports, reason = "a build may have the method")]
+use crate::bridge::Answering;
 use crate::orders::{FifthWork, Then};
 use crate::tasks::{CENTURY, PAUSE, Shared};
 
@@ -80,6 +81,10 @@ impl Handler<(String, Then)> for Account {
                 let receiver = cx.node().actor::<Self>("receiver");
                 cx.send(&receiver, ("first".to_owned(), Then::RequireGate))?;
                 cx.send(&receiver.or_reopen(), ("second".to_owned(), Then::Nothing))?;
+            }
+            Then::SendToGone => {
+                let receiver = cx.node().actor::<Self>("gone");
+                cx.send(&receiver, ("letter".to_owned(), Then::Nothing))?;
             }
             Then::Close => cx.close(),
         }

@@ -1,4 +1,4 @@
-//! A worker's undos, timelines and rooms. These came with 91730a90: use nothing that came later.
+//! A worker's undos, timelines and rooms. These came with 91730a90.
 
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use handover::flow::StepCx;
 use handover::prelude::*;
 
 use crate::Worker;
+#[allow(unused_imports, reason = "a build may have the method")]
+use crate::bridge::Answering;
 use crate::orders::{FourthWork, Script, Trip};
 use crate::tasks::{CENTURY, PAUSE, Scripted, Shared};
 
@@ -126,19 +128,7 @@ impl Worker {
             FourthWork::Book(name, trip) => drop(node.run::<Booking>(name, trip).await?),
             FourthWork::Output(name) => return Ok(node.get::<Booking>(&name).output().await?),
             FourthWork::CancelWithoutUndo(name) => node.task(name).cancel_without_undo().await?,
-            FourthWork::Dismiss(name) => {
-                let task = node.task(name);
-                let mut result = task.dismiss().await;
-                // 0.3.0 refuses a failed task as running until gossip has the failure. Later builds get one try.
-                for _ in 0..50 {
-                    if result.is_ok() || cfg!(feature = "fifth") {
-                        break;
-                    }
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                    result = task.dismiss().await;
-                }
-                result?;
-            }
+            FourthWork::Dismiss(name) => node.task(name).dismiss().await?,
             FourthWork::Forward(name) => {
                 let task = node.get::<Booking>(&name);
                 task.signal(NOTE, "forwarded".to_owned()).or_follow_up(Trip::ReadsNote).await?;

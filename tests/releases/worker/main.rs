@@ -1,12 +1,12 @@
 //! A node with a queue or Postgres, a schedule and the admin router. `tests/releases` builds this
-//! program with today's crates and with those of 466079c: use nothing that came later, except
-//! behind the features `third` to `sixth`.
+//! program with today's crates and with those of the last release. Each of the modules `third` to
+//! `sixth` has the tasks that one release added to the recordings.
 
 #![allow(unreachable_pub, reason = "a program has no callers")]
 
-#[cfg(feature = "fifth")]
+#[path = "../bridge.rs"]
+mod bridge;
 mod fifth;
-#[cfg(feature = "fourth")]
 mod fourth;
 mod orders;
 #[allow(dead_code, reason = "a worker has commands of its own")]
@@ -14,8 +14,8 @@ mod orders;
 mod protocol;
 #[path = "../talker/rejected.rs"]
 mod rejected;
+mod sixth;
 mod tasks;
-#[cfg(feature = "third")]
 mod third;
 #[path = "../../../examples/ledger_node/timing.rs"]
 mod timing;
@@ -35,7 +35,8 @@ use handover_schedule::{Missed, Schedules, Times};
 use observer::stdio::{commands, say};
 use tokio::net::TcpListener;
 
-use self::orders::{CHANGE_TOKEN, READ_TOKEN, Script, Wait, Work};
+use self::bridge::Building;
+use self::orders::{CHANGE_TOKEN, DATA_TOKEN, READ_TOKEN, Script, Wait, Work};
 use self::protocol::{Event, Order};
 use self::tasks::{Scripted, Shared, Tick};
 
@@ -72,9 +73,11 @@ struct Options {
     #[arg(long)]
     clock: Option<u64>,
     /// Declare a counting task with this name.
-    #[cfg(feature = "sixth")]
     #[arg(long)]
     declare: Vec<String>,
+    /// Declare a gated task with this name.
+    #[arg(long)]
+    declare_gated: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -109,8 +112,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     if let Some(render) = render {
         admin = admin.metrics(render);
     }
-    #[cfg(feature = "third")]
-    let admin = admin.data_token(orders::DATA_TOKEN).show_data(|_| {});
+    let admin = admin.data_token(DATA_TOKEN).show_data(|_| {});
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let worker =
         Worker { node: node.clone(), database: options.database, admin: listener.local_addr()? };
@@ -131,9 +133,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     }
     say(&Event::Ready);
 
-    let report = node.drain_on(handover::signal::term_or_int()).await;
-    node.leave().await?;
-    Ok(report.exit_code())
+    node.drain_on(handover::signal::term_or_int()).await;
+    bridge::leave(&node).await
 }
 
 async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node> {
@@ -146,6 +147,7 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
         .key(Key::from_secret(&options.secret)?)
         .seeds(Seeds::Addresses(options.seed.clone()))
         .timing(timing::timing(Mode::Available, None, None, None))
+        .without_waits()
         .accept_delay(Duration::ZERO)
         .task(Tick(shared.clone()))
         .task(schedules.clone());
@@ -153,23 +155,18 @@ async fn start(options: &Options, schedules: &Schedules) -> anyhow::Result<Node>
         node = node.clock(Arc::new(ClockFrom(unix_ms, Instant::now())));
     }
     let scripted = Scripted { shared: shared.clone(), revision, database };
-    #[cfg(not(feature = "sixth"))]
-    let node = node.task(scripted);
-    #[cfg(feature = "sixth")]
-    let node = node.declare(scripted, options.declare.iter().map(|name| (name, Script::Counting)));
-    #[cfg(feature = "fifth")]
-    let node = node
-        .actor(fifth::Account(shared.clone()))
-        .task(fifth::Feed)
-        .task(fifth::Checkout { shared: shared.clone(), revision: options.revision.clone() });
-    #[cfg(feature = "fourth")]
+    let counting = options.declare.iter().map(|name| (name, Script::Counting));
+    let gated = options.declare_gated.iter().map(|name| (name, Script::Gated));
     let node = node
         .zone("zone-a")
         .host(&options.id)
+        .declare(scripted, counting.chain(gated))
+        .actor(fifth::Account(shared.clone()))
+        .task(fifth::Feed)
+        .task(fifth::Checkout { shared: shared.clone(), revision: options.revision.clone() })
         .task(fourth::Room)
-        .task(fourth::Booking { shared: shared.clone(), revision: options.revision.clone() });
-    #[cfg(feature = "third")]
-    let node = node.task(third::ScriptedFlow { shared, revision: options.revision.clone() });
+        .task(fourth::Booking { shared: shared.clone(), revision: options.revision.clone() })
+        .task(third::ScriptedFlow { shared, revision: options.revision.clone() });
     let node = match &options.database {
         Some(url) => node.store(Postgres::connect(url).await?),
         None => node.queue().data_dir(&options.data_dir),
@@ -210,12 +207,10 @@ impl Worker {
             Work::Output(name) => return Ok(node.get::<Scripted>(&name).output().await?),
             Work::OnlyHere => return Ok(node.rehearse_stop(id).await?.only_here.len().to_string()),
             Work::Admin => return Ok(self.admin.to_string()),
-            #[cfg(feature = "third")]
             Work::Third(work) => return self.obey_third(work).await,
-            #[cfg(feature = "fourth")]
             Work::Fourth(work) => return self.obey_fourth(work).await,
-            #[cfg(feature = "fifth")]
             Work::Fifth(work) => return self.obey_fifth(work).await,
+            Work::Sixth(work) => return self.obey_sixth(work).await,
         }
         Ok(String::new())
     }

@@ -18,8 +18,6 @@ pub enum Script {
     Parent,
     /// Logs the number of each step, until the gate opens.
     Counting,
-    /// Logs 1, sleeps for 20 s, and finishes.
-    Sleeping,
     /// Finishes at once. The text only makes the args large.
     Padded(String),
 }
@@ -57,15 +55,13 @@ pub enum Work {
     OnlyHere,
     /// Returns the address of the admin router.
     Admin,
-    #[cfg(feature = "third")]
     Third(ThirdWork),
-    #[cfg(feature = "fourth")]
     Fourth(FourthWork),
-    #[cfg(feature = "fifth")]
     Fifth(FifthWork),
+    Sixth(SixthWork),
 }
 
-/// A command that needs 5d8bce0 or later.
+/// A command for the tasks of 5d8bce0.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ThirdWork {
     /// Starts a flow.
@@ -104,7 +100,7 @@ pub enum WaitsIn {
     Signal,
 }
 
-/// A command that needs 91730a90 or later.
+/// A command for the tasks of 91730a90.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FourthWork {
     /// Starts a flow with undos.
@@ -144,7 +140,7 @@ pub enum Trip {
     ReadsNote,
 }
 
-/// A command that needs 62782459 or later.
+/// A command for the tasks of 62782459.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FifthWork {
     /// Asks the account with this id, and returns all of its notes. The note is also the call's key.
@@ -163,6 +159,19 @@ pub enum FifthWork {
     Find(String),
 }
 
+/// A command for the tasks of 9ed75392.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SixthWork {
+    /// Deletes the account with this id.
+    Delete(String),
+    /// Returns whether the task's `why` names a dead letter.
+    HasDeadLetter(String),
+    /// Retries a task of any kind, without a call of `run`.
+    Retry(String),
+    /// Takes a lock, and keeps it until the process ends.
+    Lock(String),
+}
+
 /// What an account does after it has added a note.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -178,6 +187,8 @@ pub enum Then {
     RequireGate,
     /// Sends the account `receiver` a note that needs the open gate, and another note.
     Send,
+    /// Sends the account `gone` a note, and does not reopen it.
+    SendToGone,
     Close,
 }
 

@@ -89,13 +89,7 @@ impl Task for Scripted {
                 self.shared.log(cx.name(), state.count)?;
                 return Ok(Step::More);
             }
-            Script::Sleeping if state.count == 0 => {
-                state.count = 1;
-                self.shared.log(cx.name(), state.count)?;
-                return Ok(Step::Wait(Duration::from_secs(20)));
-            }
-            Script::Quick | Script::Failing | Script::Counting => {}
-            Script::Sleeping | Script::Padded(_) => {}
+            Script::Quick | Script::Failing | Script::Counting | Script::Padded(_) => {}
         }
         Ok(Step::Done(format!("{begun_by} to {}", self.revision)))
     }

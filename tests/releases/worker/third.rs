@@ -1,4 +1,4 @@
-//! A worker's flows, signals and controls. These came with 5d8bce0: use nothing that came later.
+//! A worker's flows, signals and controls. These came with 5d8bce0.
 
 #![allow(deprecated, reason = "`Repeat::round` must keep working")]
 

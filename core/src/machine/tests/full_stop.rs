@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::world::{Disk, MS, Release, Setup, World, name};
+use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
@@ -448,7 +448,7 @@ fn late_state_of_a_run_that_has_ended_meanwhile_is_reported() {
 
 #[test]
 fn new_name_waits_only_until_a_peer_has_reached_its_former_members() {
-    let mut it = Cluster::new(1, 2, Setup { release: Release::V0_3, ..durable() });
+    let mut it = Cluster::new(1, 2, durable());
     it.nodes.iter().for_each(|node| it.world.crash(node));
     it.world.run_for(S * 2);
     it.boot(0);

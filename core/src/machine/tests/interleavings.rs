@@ -15,7 +15,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::world::{Coverage, Disk, MS, Noise, Release, Setup, World, name};
+use super::world::{Coverage, Disk, MS, Noise, Setup, World, name};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{Name, RunId, SessionId};
 use crate::io::Event;
@@ -54,16 +54,12 @@ fn timing() -> Timing {
 /// The nodes of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cluster {
-    /// Three to five nodes of this release.
+    /// Three to five nodes.
     Small,
     /// Enough nodes for a start to ask only the witnesses.
     Large,
     /// Nodes whose polls claim runs from a ledger, and start them quietly.
     Ledger,
-    /// Nodes of all releases. A restart may upgrade a node.
-    Mixed,
-    /// Nodes of the first release, with one replica.
-    FirstRelease,
 }
 
 impl Cluster {
@@ -79,7 +75,6 @@ impl Cluster {
     fn setup(self, seed: u64) -> Setup {
         let setup = Setup { timing: timing(), durable: true, ..Setup::default() };
         match self {
-            Self::FirstRelease => Setup { release: Release::V0_1, replicas: 1, ..setup },
             Self::Ledger => setup.with_ledger(),
             _ if Self::retires_at_once(seed) => setup.retiring(),
             _ => setup,
@@ -89,18 +84,10 @@ impl Cluster {
     /// Boots the nodes, and waits until they are up.
     fn boot(self, seed: u64) -> World {
         let (size, setup) = (self.size(seed), self.setup(seed));
-        if self != Self::Mixed {
-            let (mut world, _) = World::cluster_of(0, size, &setup);
-            if self == Self::Large {
-                world.run_for(setup.timing.convergence() * 2);
-            }
-            return world;
+        let (mut world, _) = World::cluster_of(0, size, &setup);
+        if self == Self::Large {
+            world.run_for(setup.timing.convergence() * 2);
         }
-        let mut world = World::new(0);
-        for (i, release) in Release::ALL.into_iter().rev().cycle().take(size).enumerate() {
-            world.boot(&format!("n{i}"), Setup { release, ..setup.clone() }, Disk::default());
-        }
-        world.run_for(S * 7);
         world
     }
 }
@@ -170,7 +157,6 @@ impl Run {
         run.world.step = MS * 200;
         run.world.goal = if run.rng.random_bool(0.3) { 40 } else { 10_000 };
         match cluster {
-            Cluster::FirstRelease => {}
             // Jobs of one step. Only the last outlasts `QUIET_PERIOD`.
             Cluster::Ledger => {
                 run.world.goal = 1;
@@ -230,14 +216,13 @@ impl Run {
             }
             8 if self.born < self.max_born => {
                 let node = format!("n{}", self.born);
-                self.boot(&node, Disk::default(), Release::V0_1);
+                self.boot(&node, Disk::default());
             }
             9 if !self.dead.is_empty() => {
                 let dead: Vec<SessionId> = self.dead.iter().cloned().collect();
                 let old = self.any(&dead);
                 self.dead.remove(&old);
-                let release = self.world.nodes[&old].setup.release;
-                self.boot(old.node.as_str(), self.world.disk_of(&old), release);
+                self.boot(old.node.as_str(), self.world.disk_of(&old));
             }
             10 if staying.len() > 2 => {
                 let who = self.any(&staying);
@@ -304,16 +289,10 @@ impl Run {
         self.world.crash(victim);
     }
 
-    fn boot(&mut self, node: &str, disk: Disk, oldest: Release) {
+    fn boot(&mut self, node: &str, disk: Disk) {
         self.born += 1;
-        let release = match self.cluster {
-            Cluster::Mixed => {
-                oldest.max(Release::ALL[self.rng.random_range(0..Release::ALL.len())])
-            }
-            _ => self.setup.release,
-        };
-        let session = self.world.boot(node, Setup { release, ..self.setup.clone() }, disk);
-        self.note(format!("boot {session} of {release:?}"));
+        let session = self.world.boot(node, self.setup.clone(), disk);
+        self.note(format!("boot {session}"));
     }
 
     /// Whether the ledger has the end of a row's run.
@@ -468,13 +447,10 @@ impl Run {
         }
     }
 
-    /// The tombstone of a name on each living node that retires runs, unless a ledger answers for them.
+    /// The tombstone of a name on each living node, unless a ledger answers for them.
     fn tombstones(&self, task: &Name) -> Vec<Option<(RunId, Phase)>> {
         let nodes = self.world.nodes.values().filter(|node| node.alive && !node.setup.has_ledger);
-        let retiring = nodes.filter(|node| node.setup.release > Release::V0_1);
-        retiring
-            .map(|node| node.machine.archives().get(task).map(|it| (it.run, it.phase)))
-            .collect()
+        nodes.map(|node| node.machine.archives().get(task).map(|it| (it.run, it.phase))).collect()
     }
 
     fn archives_differ(&self) -> bool {
@@ -511,8 +487,8 @@ impl Run {
             if state != NodeState::Up {
                 return Some(format!("{node} is {state:?}"));
             }
-            // It has yet to read its messages. Waiting would lengthen the recorded runs of the first release.
-            if self.world.is_paused(node) && self.cluster != Cluster::FirstRelease {
+            // It has yet to read its messages.
+            if self.world.is_paused(node) {
                 return Some(format!("{node} is suspended"));
             }
         }
@@ -588,11 +564,6 @@ type Templates = BTreeMap<(usize, bool), World>;
 /// A refactoring must change no decision. After a change of behaviour, HANDOVER_RECORD=1 rewrites the file. With
 /// HANDOVER_SEED and HANDOVER_TRACE, the test prints the actions of one seed, to compare with those of the previous
 /// commit. HANDOVER_RUNS records and compares more seeds than are committed.
-#[test]
-fn machines_decide_as_recorded() {
-    compare_decisions(Cluster::FirstRelease, "decisions.txt", 60);
-}
-
 #[test]
 fn machines_of_this_release_decide_as_recorded() {
     compare_decisions(Cluster::Small, "decisions_current.txt", 24);
@@ -707,18 +678,4 @@ fn tasks_run_once_where_polls_start_them_quietly() {
         assert_reached(&runs, 50, |run| run.quiet_starts);
         assert_reached(&runs, 25, |run| run.quiet_ends);
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn tasks_run_once_on_nodes_of_mixed_releases() {
-    for runs in explore_both(Cluster::Mixed, 60) {
-        assert_reached(&runs, 5, |run| run.retirements);
-    }
-}
-
-#[test]
-fn tasks_run_once_on_nodes_of_the_first_release() {
-    let runs = explore_both(Cluster::FirstRelease, 15).concat();
-    assert!(runs.iter().all(|run| run.retirements == 0));
 }

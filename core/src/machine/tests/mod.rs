@@ -17,7 +17,6 @@ mod main_paths;
 mod many_names;
 mod model;
 mod model_check;
-mod older_relay;
 mod overload;
 mod regressions;
 mod reported_causes;

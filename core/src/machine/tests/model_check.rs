@@ -7,7 +7,6 @@ use std::time::Instant;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use super::model::{Bound, Fault, trace};
-use super::world::Release;
 use crate::mode::Mode;
 #[cfg(debug_assertions)]
 use crate::planted::Bug;
@@ -38,7 +37,6 @@ const STEADY: Bound = Bound {
     runs: 0,
     ends: 0,
     replicas: 2,
-    releases: [Release::Current; 3],
     bug: None,
 };
 
@@ -134,15 +132,6 @@ fn a_quiet_run_runs_once_despite_a_lost_message_or_a_drain() {
     for bound in [Bound { faults: &[Fault::Lost], ..POLLED }, Bound { drains: 1, ..POLLED }] {
         assert_finds(bound, &["a quiet start", "a quiet end", "a retired run"]);
     }
-}
-
-#[test]
-fn every_property_holds_on_nodes_of_mixed_releases() {
-    let mixed = Bound { releases: [Release::V0_1, Release::V0_3, Release::Current], ..STEADY };
-    check(Bound { faults: &[Fault::Crash], drains: 1, ..mixed });
-    assert!(!check(Bound { ends: 1, ..mixed }).contains(&"a retired run"));
-    // The drain may remove the node that retires nothing.
-    assert_finds(Bound { drains: 1, ends: 1, ..mixed }, &["a retired run"]);
 }
 
 /// The controls: each planted bug must violate a property.

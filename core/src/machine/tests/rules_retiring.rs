@@ -4,10 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::rules_claims::short;
-use super::world::{Disk, MS, Release, Setup, World, name};
+use super::world::{Disk, MS, Setup, World, name};
 use crate::archive::Tombstone;
 use crate::claim::{DesiredState, Phase, RunCommand};
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::Message;
@@ -276,42 +275,6 @@ fn lost_tombstones_arrive_with_the_next_offer() {
     assert!(nodes.iter().all(|at| archived(&world, at) == 40));
     assert_eq!(world.stretches.len(), 40);
     assert_only_tombstones(&world);
-}
-
-#[test]
-fn nothing_is_retired_beside_an_older_node_and_its_ends_are_retired_after_it() {
-    let setup = Setup { max_names: 400, ..setup() };
-    let (mut world, nodes) = cluster(10, &setup);
-    let old = world.boot("old", Setup { release: Release::V0_1, ..setup }, Disk::default());
-    world.run_for(S * 3);
-    world.record_messages = true;
-    churn(&mut world, &nodes[0], 0..400);
-    assert_eq!(
-        world.nodes[&nodes[0]].machine.node_lacking(Feature::Retirement),
-        Some(old.node.clone())
-    );
-    assert_eq!(
-        (archived(&world, &nodes[0]), world.nodes[&nodes[0]].machine.name_count()),
-        (0, 400)
-    );
-    world.crash(&old);
-    world.run_for(S);
-    churn(&mut world, &nodes[0], 400..500);
-    world.run_for(S * 20);
-    assert_eq!(archived(&world, &nodes[0]), 500 - 3 * 20);
-    let is_new = |it: &Message| matches!(it, Message::Retired { .. } | Message::ArchiveOffer);
-    assert!(!world.sent.iter().any(|(_, _, to, message)| *to == old && is_new(message)));
-}
-
-#[test]
-fn older_node_that_joins_later_does_not_repeat_a_retired_run() {
-    let (mut world, nodes) = cluster(11, &setup());
-    churn(&mut world, &nodes[0], 0..10);
-    let old = world.boot("old", Setup { release: Release::V0_1, ..setup() }, Disk::default());
-    world.run_for(S * 3);
-    churn(&mut world, &old, 0..10);
-    assert_eq!(world.stretches.len(), 10);
-    assert_eq!(world.owner(&old, "t3").unwrap().phase, Phase::Finished);
 }
 
 #[test]

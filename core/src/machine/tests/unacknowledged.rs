@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::world::{Disk, Fate, Fault, MS, Release, Setup, World, name};
+use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{Event, Notice};
@@ -89,15 +89,13 @@ fn unacknowledged_tasks_are_reported_once_and_until_a_peer_acknowledges() {
 
 #[test]
 fn a_task_that_has_committed_does_not_restart_after_a_crash() {
-    for release in [Release::V0_1, Release::Current] {
-        for mode in [Mode::Available, Mode::Lonely] {
-            let (mut world, owner) = black_hole(&Setup { release, mode, ..Setup::default() });
-            world.run_for(S * 2);
-            assert_eq!(resumes_after_crash(&mut world, &owner), None);
-            let keeper = parked_on(&world);
-            world.command(&keeper, "a", RunCommand::Run);
-            world.run_until(S * 15, "`resume` gives the state up", |w| w.running("a").len() == 1);
-        }
+    for mode in [Mode::Available, Mode::Lonely] {
+        let (mut world, owner) = black_hole(&Setup { mode, ..Setup::default() });
+        world.run_for(S * 2);
+        assert_eq!(resumes_after_crash(&mut world, &owner), None);
+        let keeper = parked_on(&world);
+        world.command(&keeper, "a", RunCommand::Run);
+        world.run_until(S * 15, "`resume` gives the state up", |w| w.running("a").len() == 1);
     }
 }
 

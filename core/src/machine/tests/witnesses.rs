@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::world::{Disk, MS, Release, Setup, World, name};
+use super::world::{Disk, MS, Setup, World, name};
 use crate::ids::SessionId;
 use crate::message::Message;
 use crate::nodes::Nodes;
@@ -71,15 +71,14 @@ fn a_claimant_asks_all_peers_if_a_witness_is_silent_or_dies() {
 }
 
 #[test]
-fn all_peers_are_asked_after_a_join_and_beside_an_older_release() {
-    use Release::{Current, V0_1};
-    for (release, wait, expected) in [(Current, 3, NODES), (Current, 15, 3), (V0_1, 15, NODES)] {
+fn all_peers_are_asked_after_a_join() {
+    for (wait, expected) in [(3, NODES), (15, 3)] {
         let (mut world, order) = stable(4);
-        world.boot("new", Setup { release, ..Setup::default() }, Disk::default());
+        world.boot("new", Setup::default(), Disk::default());
         world.run_for(S * wait);
         start_on(&mut world, &order[8], &order[8..]);
         world.run_for(MS * 10);
-        assert_eq!(asked(&world).len(), expected, "{release:?} {wait}");
+        assert_eq!(asked(&world).len(), expected, "{wait}");
     }
 }
 

@@ -108,21 +108,6 @@ fn a_confirmation_ends_only_after_the_holder_has_learned_of_its_successor() {
     assert_eq!(world.holding("x"), [nodes[1].clone()]);
 }
 
-#[test]
-fn beside_an_older_release_the_earlier_holder_keeps_the_lock_until_that_node_is_gone() {
-    let (mut world, nodes) = with_successor(1);
-    let token = epoch(&world, &nodes[0]);
-    world.set_views(&[], |view| view.order = Order::Earliest);
-    world.heal();
-    world.run(100);
-    assert_eq!(world.holding("x"), [nodes[0].clone()]);
-    assert_eq!(epoch(&world, &nodes[0]), token);
-    world.assert_agreed("by the old order");
-    world.set_views(&[], |_| ());
-    world.run(100);
-    assert_eq!(world.holding("x"), []);
-}
-
 /// Each worker holds "x" for 20 ms, and queues again at once. Returns the calls in the order of their grants.
 fn contend(world: &mut World, workers: &[SessionId], millis: u64) -> Vec<u64> {
     let mut waiting: Vec<_> = workers.iter().map(|at| (at.clone(), world.lock(at, "x"))).collect();

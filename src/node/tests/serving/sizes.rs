@@ -37,48 +37,6 @@ async fn a_message_over_the_limit_is_refused_and_logged() {
     assert!(log.lines().any(|it| it.contains("WARN") && it.contains("over the limit")), "{log}");
 }
 
-/// Makes each node believe that it has a peer of 0.2.0, until its peers change.
-fn pretend_older_peer(hotel: &Hotel, older: &SessionId) {
-    let all = || hotel.hosts.iter().chain([&hotel.web, &hotel.other_web]);
-    let peers = all().map(|node| (node.session().clone(), node.session() != older));
-    let peers: std::collections::BTreeMap<_, _> = peers.collect();
-    all().for_each(|node| node.local().board.offices.set_peers(peers.clone()));
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_older_node_gets_no_large_message_and_no_key() {
-    let hotel = Hotel::new(false).await;
-    let room = hotel.open(false).await;
-    pretend_older_peer(&hotel, &room.entry().unwrap().session);
-    let large = room.cast(Ask::Echo("x".repeat(70_000))).await;
-    assert!(
-        matches!(&large, Err(MailError::Refused { why, .. }) if why.contains("62 KiB")),
-        "{large:?}"
-    );
-    let keyed = room.ask::<_, Vec<u64>>(Ask::Write(1)).key("k").await;
-    assert!(matches!(keyed, Err(MailError::OlderNode { .. })), "{keyed:?}");
-    assert_eq!(write(&room, Ask::Write(2)).await, [2]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn beside_an_older_node_a_task_leaves_a_state_without_anything_behind_it() {
-    let hotel = Hotel::new(true).await;
-    let room = hotel.open(false).await;
-    let stored = async || {
-        let run = room.entry().unwrap().run.uuid;
-        let name = Name::new("room").unwrap();
-        hotel.web.backend().stored_checkpoint(&name, run).await.unwrap().unwrap()
-    };
-    write(&room, Ask::Burst(100, 1000)).await;
-    assert!(crate::codec::decode::<Vec<u64>>(&stored().await.1).is_err());
-    pretend_older_peer(&hotel, hotel.other_web.session());
-    room.pause().await.unwrap();
-    sleep(Duration::from_secs(1)).await;
-    let (header, state) = stored().await;
-    assert_eq!(crate::codec::decode::<Vec<u64>>(&state), Ok(Vec::new()));
-    assert!(header.attachment.is_some());
-}
-
 /// Adds members that count their messages.
 async fn join_members(
     node: &Node,

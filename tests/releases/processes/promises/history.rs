@@ -26,8 +26,6 @@ pub enum What {
     },
     DatabaseDown,
     DatabaseUp,
-    /// From now on, no node of 0.2.0 takes part. Until then, commands can be lost.
-    Upgraded,
     /// The faults have ended, and the tasks have had their time to obey and to read their signals.
     Settled,
     /// For the reader, such as a node's start.

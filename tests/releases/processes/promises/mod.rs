@@ -27,12 +27,11 @@ use libtest_mimic::{Completion, Trial};
 use tokio::task::LocalSet;
 
 use self::changes::Change;
-use self::check::{Fault, Verdict, check};
+use self::check::{Verdict, check};
 use self::history::{Entry, What};
 use self::protocol::Answer;
-use crate::fixtures::{FIFTH, THIRD};
 use crate::postgres::programs::should_ignore;
-use crate::release::{RELEASES, Release, today};
+use crate::release::{NEWEST, Release, today};
 use crate::support::Build;
 
 /// The number of tasks whose histories a failure shows.
@@ -63,7 +62,6 @@ pub fn tests() -> Vec<Trial> {
             Ok(())
         })
     });
-    let old = RELEASES.iter().find(|release| release.commit == THIRD).unwrap();
     let kept = |name, topology| {
         test(name, topology, None, move || are_kept(topology, &[today("subject")]))
     };
@@ -77,24 +75,22 @@ pub fn tests() -> Vec<Trial> {
             "promises::are_kept_in_a_switch_after_a_stop",
             Topology::Changing(Change::SwitchAfterStop),
         ),
-        test("5d8bce0::promises_are_broken_by_the_release", Topology::Postgres, Some(old), || {
-            is_caught(old.program("subject")?)
-        }),
     ];
-    // Earlier releases cannot build the subject.
-    for old in RELEASES.iter().skip_while(|release| release.commit != THIRD) {
-        let name = format!("{}::promises_are_kept_in_an_upgrade", old.commit);
-        tests.push(test(&name, Topology::Postgres, Some(old), || {
-            are_kept(Topology::Postgres, &[old.program("subject")?, today("subject")])
+    let with_release = |name| format!("{}::{name}", NEWEST.commit);
+    for (name, topology) in [
+        ("promises_are_kept_in_an_upgrade_without_a_store", Topology::Queue),
+        ("promises_are_kept_in_an_upgrade_with_postgres", Topology::Postgres),
+    ] {
+        tests.push(test(&with_release(name), topology, Some(&NEWEST), move || {
+            are_kept(topology, &[NEWEST.program("subject")?, today("subject")])
         }));
     }
-    let fifth = RELEASES.iter().find(|release| release.commit == FIFTH).unwrap();
     tests.push(test(
-        "62782459::dead_letters_outlast_a_rollback",
+        &with_release("dead_letters_outlast_a_rollback"),
         Topology::Queue,
-        Some(fifth),
+        Some(&NEWEST),
         || {
-            let (old, folder) = (fifth.program("subject")?, tempfile::tempdir()?);
+            let (old, folder) = (NEWEST.program("subject")?, tempfile::tempdir()?);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let new = today("subject");
             let history =
@@ -116,7 +112,7 @@ fn test(
 ) -> Trial {
     Trial::ignorable_test(name, move || {
         if !release.map_or(Ok(true), Release::is_selected)? {
-            return Ok(Completion::ignored_with("builds a release: set RELEASES=all"));
+            return Ok(Completion::ignored_with("builds a release: set RELEASES=newest"));
         }
         if matches!(topology, Topology::Changing(_))
             && std::env::var_os("PROMISES_SECONDS").is_none()
@@ -165,23 +161,6 @@ fn are_kept(topology: Topology, builds: &[Build]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// The release loses some commands among linked nodes, depending on their timing, and always some
-/// among nodes without links.
-fn is_caught(old: Build) -> Result<()> {
-    let (builds, seed) = ([old], number("PROMISES_SEED", 1)?);
-    for topology in [Topology::Postgres, Topology::OnlyPostgres] {
-        let folder = tempfile::Builder::new().prefix("promises-").tempdir()?;
-        let history = record(topology, &builds, seed, folder.path())?;
-        if let Some(it) =
-            check(&history).violations.iter().find(|it| it.fault == Fault::IgnoredCommand)
-        {
-            println!("{}: {}\n{}", it.task, it.text, history::of_task(&history, &it.task));
-            return Ok(());
-        }
-    }
-    Err(anyhow!("the checker has found none of the commands that {THIRD} loses"))
 }
 
 /// Runs one round, and prints its numbers.

@@ -17,7 +17,6 @@ use super::faults::Faults;
 use super::history::{Entry, What};
 use super::protocol::{AUCTION, Answer, BOOKING, Call, SLEEP};
 use super::{SHOWN, Topology};
-use crate::fixtures::{FOURTH, THIRD};
 use crate::postgres::Server;
 use crate::support::Build;
 
@@ -55,22 +54,14 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
         Faults { cluster: cluster.clone(), dice, database: database.as_mut(), requests };
     let storm = if change.is_some() { STORM * 2 } else { STORM };
     let (end, mut clients) = (Instant::now() + storm, start_clients(&mut root, storm));
-    let has_third_release = builds.iter().any(|build| build.revision == THIRD);
-    if !has_third_release {
-        // Later releases keep all promises during the upgrade too.
-        cluster.log(What::Upgraded);
-        start_newer_clients(&mut root, &mut clients, storm);
-    }
-    // Those releases have no actors, and messages need links.
-    if builds.iter().all(|it| ![THIRD, FOURTH].contains(&it.revision))
-        && topology != Topology::OnlyPostgres
-    {
+    start_flows_and_rooms(&mut root, &mut clients, storm);
+    // Messages to actors need links.
+    let has_actors = topology != Topology::OnlyPostgres;
+    if has_actors {
         start_auctions(&mut root, &mut clients, storm);
     }
-    // 0.4.0 has no dead letters.
-    let has_payers = builds.len() == 1 && topology != Topology::OnlyPostgres && !has_third_release;
     let payers = PAYERS.map(|pause_ms| (format!("Payer-{pause_ms}"), pause_ms));
-    let payers = &payers[..if has_payers { payers.len() } else { 0 }];
+    let payers = &payers[..if has_actors { payers.len() } else { 0 }];
     for (name, pause_ms) in payers {
         clients.spawn_local(root.fork(name.clone()).one_payer(end, *pause_ms));
     }
@@ -80,11 +71,6 @@ pub async fn run(topology: Topology, builds: &[Build], seed: u64, folder: &Path)
         for old in cluster.nodes().iter().filter(|it| it.build.revision != last[0].revision) {
             faults.deploy(old, &last[0]).await;
         }
-        // The nodes use the older protocol until they know that the last old node has left.
-        sleep(Duration::from_nanos(GRACE / 4)).await;
-    }
-    if has_third_release {
-        cluster.log(What::Upgraded);
     }
     if let Some(change) = change {
         faults.until(end - storm * 3 / 4, last).await;
@@ -135,8 +121,7 @@ fn start_clients(root: &mut Client, storm: Duration) -> JoinSet<()> {
     clients
 }
 
-/// 0.2.0 lacks these flows and rooms.
-fn start_newer_clients(root: &mut Client, clients: &mut JoinSet<()>, storm: Duration) {
+fn start_flows_and_rooms(root: &mut Client, clients: &mut JoinSet<()>, storm: Duration) {
     let end = Instant::now() + storm;
     for number in 0..BOOKINGS {
         let mut client = root.fork(format!("{BOOKING}{number}"));

@@ -14,7 +14,7 @@ use std::hash::{Hash, Hasher};
 use stateright::{Model, Path, Property};
 
 use super::explorer::{Knows, digest, machine, now, rise, session, setup, spec};
-use super::world::{Release, Setup};
+use super::world::Setup;
 use crate::io::{Event, Now};
 use crate::message::Message;
 use crate::mode::Mode;
@@ -42,8 +42,6 @@ pub(super) struct Bound {
     pub ends: u8,
     /// With one replica, a handover or a takeover may go to a node that has no copy.
     pub replicas: usize,
-    /// The release of each node.
-    pub releases: [Release; NODES],
     /// A planted bug, for the controls.
     pub bug: Option<Bug>,
 }
@@ -123,7 +121,7 @@ impl Cluster {
     fn new(bound: &Bound) -> Self {
         let now = now();
         let node = |i| {
-            let mut machine = machine(i, &[Knows::Live; NODES], |i| bound.setup(i));
+            let mut machine = machine(i, &[Knows::Live; NODES], |_| bound.setup());
             rise(&mut machine);
             Node::new(i, machine, now.at)
         };
@@ -331,9 +329,8 @@ impl fmt::Debug for Cluster {
 }
 
 impl Bound {
-    fn setup(&self, node: usize) -> Setup {
+    fn setup(&self) -> Setup {
         Setup {
-            release: self.releases[node],
             replicas: self.replicas,
             timing: time::timing(self.mode),
             mode: self.mode,

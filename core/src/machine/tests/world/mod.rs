@@ -40,7 +40,7 @@ use time::Due;
 
 pub(super) use faults::{CrashTrigger, Fate, Fault, Noise};
 pub(super) use observer::{Coverage, Stretch};
-pub(super) use process::{Disk, Release, Setup, Stored};
+pub(super) use process::{Disk, Setup, Stored};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 

@@ -1,7 +1,6 @@
 //! A node's process: its settings, its disk, and how it starts, crashes or stalls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,61 +28,6 @@ use crate::time::Time;
 use crate::timing::Timing;
 use crate::window::{DEFAULT_TRANSFERS, TransferWindow};
 
-/// The release whose features a node announces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) enum Release {
-    V0_1,
-    V0_2,
-    V0_3,
-    Current,
-}
-
-impl Release {
-    pub(in super::super) const ALL: [Self; 4] = [Self::V0_1, Self::V0_2, Self::V0_3, Self::Current];
-
-    fn record(self, address: SocketAddr) -> NodeRecord {
-        match self {
-            // Lists every field, so that a new flag does not compile until it is off here.
-            Self::V0_1 => NodeRecord {
-                declared: Default::default(),
-                address,
-                revision: String::new(),
-                since_ms: 0,
-                rollout: None,
-                kinds: BTreeMap::new(),
-                max_running: 0,
-                predecessor: None,
-                durable: None,
-                voters_digest: None,
-                labels: Vec::new(),
-                location: Location::default(),
-                retention: BTreeMap::new(),
-                inspects: false,
-                retires: false,
-                reads_commands: false,
-                tells_runs: false,
-                applies_deltas: false,
-                dismisses: false,
-                reports_lost: false,
-                orders_restarts: false,
-                serves: false,
-                orders_holders: false,
-            },
-            Self::V0_2 => {
-                NodeRecord { inspects: true, retires: true, ..Self::V0_1.record(address) }
-            }
-            Self::V0_3 => NodeRecord {
-                applies_deltas: true,
-                serves: true,
-                reads_commands: true,
-                dismisses: true,
-                ..Self::V0_2.record(address)
-            },
-            Self::Current => NodeRecord::new(address),
-        }
-    }
-}
-
 /// The settings of a node. The defaults are those of a real node.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Setup {
@@ -104,7 +48,6 @@ pub(in super::super) struct Setup {
     pub known_dead: bool,
     pub max_running: u32,
     pub max_names: usize,
-    pub release: Release,
     pub has_ledger: bool,
     pub max_ended_bytes: usize,
     pub kind_limit: Option<usize>,
@@ -137,7 +80,6 @@ impl Default for Setup {
             known_dead: true,
             max_running: 1000,
             max_names: 100_000,
-            release: Release::Current,
             has_ledger: false,
             max_ended_bytes: DEFAULT_BUDGET,
             kind_limit: None,
@@ -191,7 +133,7 @@ impl Setup {
             durable: Some(self.durable),
             voters_digest: voters.digest(),
             labels: self.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
-            ..self.release.record(([127, 0, 0, self.ip], 1).into())
+            ..NodeRecord::new(([127, 0, 0, self.ip], 1).into())
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),

@@ -24,8 +24,6 @@ pub enum Promise {
 pub enum Excuse {
     /// The request timed out, or its node stopped before it answered.
     UnknownOutcome,
-    /// A node of 0.2.0 took part, and that release loses commands.
-    OlderRelease,
     /// The task may have been too new for the command's filter.
     NotSelected,
     /// Another command may have come later, and reversed this one.

@@ -92,18 +92,16 @@ pub fn check(history: &[Entry]) -> Verdict {
 /// The entries that concern all tasks.
 struct Round {
     outages: Vec<(u64, u64)>,
-    upgraded: u64,
     settled: Option<u64>,
 }
 
 impl Round {
     fn of(history: &[Entry]) -> Self {
-        let mut round = Self { outages: Vec::new(), upgraded: NEVER, settled: None };
+        let mut round = Self { outages: Vec::new(), settled: None };
         for Entry { at, what } in history {
             match what {
                 What::DatabaseDown => round.outages.push((*at, NEVER)),
                 What::DatabaseUp => round.outages.last_mut().unwrap().1 = *at,
-                What::Upgraded => round.upgraded = *at,
                 What::Settled => round.settled = Some(*at),
                 _ => {}
             }
@@ -186,9 +184,8 @@ impl<'a> Task<'a> {
 
     /// The commands of one sort that may have taken effect.
     fn possible(&self, command: Command) -> impl Iterator<Item = Operation<'a>> {
-        let may_apply = |it: &Operation<'_>| !it.is_refused() || it.sent < self.round.upgraded;
         let all = self.operations.iter().copied();
-        all.filter(move |it| it.command() == Some(command) && may_apply(it))
+        all.filter(move |it| it.command() == Some(command) && !it.is_refused())
     }
 
     /// The commands of one sort that must take effect, unless a later command supersedes them.
@@ -203,9 +200,7 @@ impl<'a> Task<'a> {
             Some(Command::Pause) => self.steps().min().unwrap_or(NEVER).max(self.start.answered),
             _ => self.start.answered,
         };
-        if command.sent < self.round.upgraded {
-            Some(Excuse::OlderRelease)
-        } else if matches!(command.call, Call::ByFilter(_)) && command.sent <= selectable_from {
+        if matches!(command.call, Call::ByFilter(_)) && command.sent <= selectable_from {
             Some(Excuse::NotSelected)
         } else {
             command.excuse()

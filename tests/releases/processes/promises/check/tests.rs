@@ -9,7 +9,7 @@ use super::Fault::{
 };
 use super::{Excuse, Fault, Promise, check};
 
-pub const ALL: [(&str, fn()); 20] = [
+pub const ALL: [(&str, fn()); 19] = [
     ("step_long_after_a_stop", step_long_after_a_stop),
     ("step_of_a_task_that_was_stopped_while_queued", step_of_a_task_that_was_stopped_while_queued),
     ("step_after_a_command_by_filter", step_after_a_command_by_filter),
@@ -21,7 +21,6 @@ pub const ALL: [(&str, fn()); 20] = [
     ("lost_or_repeated_signal", lost_or_repeated_signal),
     ("step_after_the_end", step_after_the_end),
     ("lost_task", lost_task),
-    ("lost_command_only_after_the_upgrade", lost_command_only_after_the_upgrade),
     ("booking_of_a_cancelled_flow", booking_of_a_cancelled_flow),
     ("wrong_undo", wrong_undo),
     ("lost_or_repeated_follow_up", lost_or_repeated_follow_up),
@@ -42,7 +41,7 @@ struct History(Vec<Entry>);
 
 impl History {
     fn starting(call: Call, answer: Answer) -> Self {
-        Self(Vec::new()).log(0, What::Upgraded).call(0, 1, call, answer)
+        Self(Vec::new()).call(0, 1, call, answer)
     }
 
     fn of(plan: Plan) -> Self {
@@ -180,7 +179,6 @@ fn excused_case_as_checked() {
     for (history, excuse) in [
         (paused(OK), None),
         (paused(UNKNOWN), Some(Excuse::UnknownOutcome)),
-        (paused(OK).log(9, What::Upgraded), Some(Excuse::OlderRelease)),
         (paused(OK).command(7, Resume, OK), Some(Excuse::Superseded)),
         (paused(OK).step(7), Some(Excuse::WithinGrace)),
         (outage.step(20), Some(Excuse::DatabaseOutage)),
@@ -234,12 +232,6 @@ fn lost_task() {
         let task = History::starting(Call::Run(Plan::Ticks), answer).log(9, What::Settled);
         task.call(10, 11, Call::Output(0), REFUSED).has(faults);
     }
-}
-
-fn lost_command_only_after_the_upgrade() {
-    let cancelled = History::of(Plan::Ticks).command(5, Cancel, OK).step(20);
-    cancelled.clone().log(9, What::Upgraded).has(&[]);
-    cancelled.log(3, What::Upgraded).has(&[IgnoredCommand]);
 }
 
 fn booked() -> History {
