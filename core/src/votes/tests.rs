@@ -485,6 +485,7 @@ fn a_holder_keeps_its_vote_until_it_is_silent_or_releases() {
     let held = Err(Denial::Held(owner.clone()));
     assert_eq!(ask(9, 0, &ballot(6, now), 1), held, "from the vote on, heard or not");
     assert_eq!(ask(14, 5, &ballot(6, now), 1), held);
+    assert_eq!(ask(1, 1, &ballot(4, now), 1), held, "a higher epoch would not help");
     assert_eq!(ask(15, 5, &ballot(6, now), 1), Ok(()));
     assert_eq!(ask(1, 1, &ballot(6, now), 0), Ok(()), "a higher epoch over its own");
     assert_eq!(ask(1, 1, &ballot(5, now), 0), Ok(()), "its answer was lost");

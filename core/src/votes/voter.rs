@@ -33,7 +33,7 @@ pub struct Ballot {
 pub enum Denial {
     /// Another session has the name, as far as the voter knows.
     Held(SessionId),
-    /// The voter has seen this epoch of the name, which is at least the ballot's.
+    /// The name is free, but the voter has seen this epoch of it, which is at least the ballot's.
     Outbid(Epoch),
     /// The voter has just started, and votes of its previous process may still count. Ask again after this delay.
     Later(Duration),
@@ -116,32 +116,32 @@ impl Voter {
             let seen_at = last_seen(of).map_or(since, |last_seen| last_seen.max(since));
             now.since(seen_at) < failure_timeout.max(self.failure_timeout)
         };
-        if let Some(vote) = self.granted.get(&ballot.name) {
+        let last_vote = self.granted.get(&ballot.name);
+        if let Some(vote) = last_vote.filter(|vote| !vote.is_released) {
             // The holder asks again, because an answer was lost or this voter's acknowledgements have lapsed.
-            if vote.to == *to && vote.epoch == ballot.epoch && !vote.is_released {
+            if vote.to == *to && vote.epoch == ballot.epoch {
                 return Ok(());
             }
-            if ballot.epoch <= vote.epoch {
-                return Err(Denial::Outbid(vote.epoch));
-            }
             if vote.to != *to
-                && !vote.is_released
                 && !stopped(&vote.to, vote.epoch)
                 && is_alive(&vote.to, vote.granted_at, vote.failure_timeout)
             {
                 return Err(Denial::Held(vote.to.clone()));
             }
-        } else if self.granted.len() >= self.max_names {
-            return Err(Denial::Full);
-        }
-        if let Some(above) = rivals.highest_epoch.filter(|epoch| *epoch >= ballot.epoch) {
-            return Err(Denial::Outbid(above));
         }
         let owner = rivals.owners.iter().find(|(owner, epoch, failure_timeout)| {
             owner != to && !stopped(owner, *epoch) && is_alive(owner, Time::ZERO, *failure_timeout)
         });
         if let Some((owner, ..)) = owner {
             return Err(Denial::Held(owner.clone()));
+        }
+        // `Outbid` makes the sender raise its epoch, so `Held` comes first: a replaced owner must stay below its taker.
+        let highest_epoch = rivals.highest_epoch.max(last_vote.map(|vote| vote.epoch));
+        if let Some(above) = highest_epoch.filter(|epoch| *epoch >= ballot.epoch) {
+            return Err(Denial::Outbid(above));
+        }
+        if last_vote.is_none() && self.granted.len() >= self.max_names {
+            return Err(Denial::Full);
         }
         let (to, epoch) = (to.clone(), ballot.epoch);
         let vote = GrantedVote {

@@ -9,7 +9,8 @@
 //!    instead raises its own epoch above it.
 //! 2. **Probe** (same activity). The lower copy continues until the rival proves alive, or a dead node's claim could
 //!    stop the only live copy. The rival must acknowledge a datagram sent after its claim was seen, or its heartbeat
-//!    must arrive more than a gossip convergence time after the claim.
+//!    must arrive more than a gossip convergence time after the claim. In `quorum`, a rival that runs under a higher
+//!    epoch has won the votes, so the lower copy needs no proof, and does not finish its step.
 //! 3. **Yield** (`Stopping`, then `Closed`). The loser stops when its step ends, or after `stop_grace`, and releases
 //!    its claim. It sends the winner its last checkpoint, the tip of its own *branch* of the task's history.
 //! 4. **Reconcile** (`Stopping`, then `Reconciling`). The task's `reconcile` hook chooses or merges the states, and
@@ -33,11 +34,13 @@ use crate::ids::{Name, SessionId};
 use crate::io::{Action, Cause, Notice};
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::begin::recover::transfer_timeout;
+use crate::machine::fence::needs_votes_renewed;
 use crate::machine::local::Local;
 use crate::machine::phases::FinalPhase;
 use crate::machine::run::deliver::ForwardedCheckpoint;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
+use crate::mode::Mode;
 use crate::planted::{Bug, planted};
 use crate::time::Time;
 
@@ -183,14 +186,15 @@ impl Task {
     }
 
     /// Stops the task if `rival` has acknowledged a datagram sent after its claim was first seen, or if its heartbeat
-    /// arrived more than a gossip convergence time after that. Otherwise probes the rival.
+    /// arrived more than a gossip convergence time after that, or if it has won the votes. Otherwise probes the rival.
     fn yield_if_rival_alive(&mut self, env: &mut Env, rival: &SessionId) {
         let Some(local) = &self.local else { return };
         let Some(seen) = local.rivals.get(rival).copied() else { return };
         let Some(peer) = env.members.get(rival) else { return };
         let direct = peer.last_echoed_at.is_some_and(|sent| sent > seen);
         let relayed = peer.heartbeat_at > seen + env.config.timing.convergence();
-        if !(direct || relayed || planted(Bug::CorpseStops)) {
+        let is_outvoted = self.claims.get(rival).is_some_and(|claim| has_outvoted(claim, local));
+        if !(direct || relayed || is_outvoted || planted(Bug::CorpseStops)) {
             return env.probe_rival(&self.name, rival, seen);
         }
         // If the task has already stopped here permanently, its next owner resolves the conflict.
@@ -200,7 +204,7 @@ impl Task {
         let is_kept = matches!(local.activity, Activity::Kept(_));
         let replaced = self.claims.get(rival).is_some_and(|claim| claim.run > local.draft.run);
         let me = env.config.me.clone();
-        let grace = env.config.timing.stop_grace;
+        let grace = if is_outvoted { Duration::ZERO } else { env.config.timing.stop_grace };
         self.withdraw_offer(env);
         if !is_kept {
             env.notify(Notice::Conflict {
@@ -381,4 +385,13 @@ impl Env {
         }
         self.set_alarm_in(name, timeout);
     }
+}
+
+/// Whether the voters have given `rival` a task that still runs here (Rule 25). A node whose clock stood still sees no
+/// lapse in its votes, and learns of their loss only from such a claim.
+fn has_outvoted(rival: &Claim, local: &Local) -> bool {
+    needs_votes_renewed(local)
+        && rival.terms.mode == Mode::Quorum
+        && rival.phase == Phase::Running
+        && rival.epoch > local.draft.epoch
 }

@@ -8,6 +8,7 @@ mod balancing;
 mod churn;
 mod concurrent_starts;
 mod explorer;
+mod frozen_owner;
 mod full_stop;
 mod handover;
 mod hostile;

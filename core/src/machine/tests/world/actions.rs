@@ -9,7 +9,7 @@ use crate::archive::Change;
 use crate::branch::{Ancestor, Header};
 use crate::claim::Spec;
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice, Stop};
+use crate::io::{Action, Event, Notice, Now, Stop};
 use crate::reconcile::reconcile;
 use crate::stored::StoredDeaths;
 
@@ -25,7 +25,7 @@ impl World {
         if let Some(node) = self.nodes.get_mut(to)
             && node.alive
         {
-            node.machine.handle(clock, event);
+            node.machine.handle(Now { at: clock.at.back(node.clock_lag), ..clock }, event);
             self.perform(to);
             self.wake_in_time(to);
         }

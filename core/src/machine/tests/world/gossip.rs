@@ -60,7 +60,7 @@ impl World {
             let due = Due::Datagram {
                 from: from.clone(),
                 to: to.clone(),
-                sent: self.now,
+                sent: self.now.back(node.clock_lag),
                 echo: node.seen.get(to).copied(),
                 header: node.header.clone(),
                 probe,

@@ -158,7 +158,7 @@ impl World {
         let failing = self.failing.contains(&(name.clone(), session.clone()));
         let from_now_on = self.steps.get(name).copied();
         let Some(node) = self.nodes.get_mut(session) else { return };
-        let (permit, fences) = (node.permit, node.fences);
+        let (permit, fences, own_now) = (node.permit, node.fences, now.back(node.clock_lag));
         let (setup, writes) = (&node.setup, &node.writes);
         let Some(task) = node.loops.get_mut(name).filter(|t| t.generation == generation) else {
             return;
@@ -186,7 +186,7 @@ impl World {
         }
         let own = setup.kind_mode.filter(|_| kind.as_str() == "count");
         let fence = fences.for_mode(own.unwrap_or(setup.mode));
-        if (now > permit || now >= fence) && !stopping {
+        if (own_now > permit || own_now >= fence) && !stopping {
             return self.at(step, again);
         }
         if !stopping || task.seq == task.resumed_at {

@@ -82,6 +82,8 @@ pub(super) struct Node {
     pub disk_full: bool,
     /// The end of a pause by SIGSTOP.
     paused: Option<Time>,
+    /// How far the machine's clock is behind [`World::now`], because it was frozen.
+    clock_lag: Duration,
     /// For each task, the newest commit for which a forced checkpoint would have returned.
     pub durable_seq: BTreeMap<Name, u64>,
     /// Tasks that hold a transfer slot.

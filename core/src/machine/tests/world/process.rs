@@ -250,6 +250,7 @@ impl World {
             goodbye: None,
             disk_full: false,
             paused: None,
+            clock_lag: Duration::ZERO,
             durable_seq: BTreeMap::new(),
             slots: TransferWindow::new(DEFAULT_TRANSFERS),
             congestion: Default::default(),
@@ -309,6 +310,12 @@ impl World {
             }
         }
         self.at(for_how_long, Due::Wake { node: session.clone() });
+    }
+
+    /// Like [`Self::pause`], but the machine's clock stops too, as in a paused virtual machine.
+    pub(in super::super) fn freeze(&mut self, session: &SessionId, for_how_long: Duration) {
+        self.pause(session, for_how_long);
+        self.nodes.get_mut(session).unwrap().clock_lag += for_how_long;
     }
 
     /// Returns the disk as the process would leave it.

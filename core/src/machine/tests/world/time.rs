@@ -138,7 +138,7 @@ impl World {
     pub(super) fn wake_in_time(&mut self, session: &SessionId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(session).filter(|node| node.alive) else { return };
-        let next = node.machine.next_timeout().max(now + MS);
+        let next = (node.machine.next_timeout() + node.clock_lag).max(now + MS);
         if next < node.wakes {
             node.wakes = next;
             self.at(next.since(now), Due::Wake { node: session.clone() });
