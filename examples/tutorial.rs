@@ -77,11 +77,9 @@ async fn main() -> Result<()> {
     if let Some(seed) = args.next() {
         node = node.seeds(seed.parse::<SocketAddr>()?);
     }
-    let node = node.task(Billing).start().await?;
+    let node = node.declare(Billing, [("billing/march", 3600)]).start().await?;
     node.wait_ready().await?;
     println!("process {} is ready on {}", process::id(), node.address());
-
-    node.run::<Billing>("billing/march", 3600).await?;
 
     let report = node.drain_on(signal::term_or_int()).await;
     println!("tasks handed over: {}", report.moved);

@@ -18,7 +18,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 ///
 /// A retryable error discards the step's changes to the state, and the step is repeated after the
 /// delay that the task's [`Retry`](crate::Retry) policy sets. A fatal error fails the run. The last
-/// state of a failed run is kept for the retention period, and
+/// state of a failed run is kept, and
 /// [`Handle::retry`](crate::Handle::retry) resumes from that state. A handover is not an error, and
 /// uses up no attempt.
 ///
@@ -127,8 +127,8 @@ impl Error {
 
     /// Creates a fatal error, which fails the run without another attempt.
     ///
-    /// The last state is kept for [`Task::retention`](crate::Task::retention). After you have
-    /// fixed the cause, [`Handle::retry`](crate::Handle::retry) resumes from that state.
+    /// The last state is kept. After you have fixed the cause,
+    /// [`Handle::retry`](crate::Handle::retry) resumes from that state.
     pub fn fatal(message: impl Into<String>) -> Self {
         Self::new(Class::Fatal, message.into())
     }

@@ -200,6 +200,7 @@ pub(crate) fn quiet_tombstone() -> Tombstone {
         pinned: false,
         in_ledger: true,
         is_closed_actor: false,
+        is_resolved: false,
         was_quiet: true,
         body: None,
     }

@@ -44,7 +44,8 @@ pub struct Timing {
     /// How long a node that takes over a task searches for a checkpoint that includes the last
     /// confirmed `checkpoint_now`. Default: 10 s, the same as `silence_floor`.
     pub state_wait: Duration,
-    /// How long the final state and output of an ended task stay readable. Default: 1 h.
+    /// How long the output of an ended task stays readable. A failed run is kept until it is dismissed,
+    /// and then for this time. Default: seven days.
     pub retention: Duration,
     /// How long a task's tombstone is kept after `retention` has passed. Default: 24 h.
     pub tombstone_retention: Duration,
@@ -72,7 +73,7 @@ impl Default for Timing {
             solo_after: Duration::from_secs(5),
             boot_wait: t,
             state_wait: t,
-            retention: Duration::from_secs(3600),
+            retention: Duration::from_secs(7 * 24 * 3600),
             tombstone_retention: Duration::from_secs(24 * 3600),
             dead_node_grace: Duration::from_secs(12 * 60),
             address_book: Duration::from_secs(24 * 3600),

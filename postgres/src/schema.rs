@@ -14,7 +14,8 @@ use crate::Error;
 /// their calls now need. If your build is too old for the schema, `connect` returns
 /// [`Error::NewerSchema`].
 ///
-/// A migration locks `handover.tasks`. Versions 3 and 4 hold that lock for a moment, whatever the
+/// Version 5 locks only `handover.meta`, and refuses nodes of 0.3.0 and older at their start.
+/// The other migrations lock `handover.tasks`. Versions 3 and 4 hold that lock for a moment, whatever the
 /// table's size. Version 2 holds it while it builds indexes: the nodes see an outage, and
 /// transactions that start a task wait. Before it takes the lock, a migration lets other statements
 /// pass while it waits:
@@ -32,6 +33,7 @@ pub const MIGRATIONS: &[&str] = &[
     include_str!("../sql/2.sql"),
     include_str!("../sql/3.sql"),
     include_str!("../sql/4.sql"),
+    include_str!("../sql/5.sql"),
 ];
 
 const DEFAULT: &str = "handover";
@@ -63,7 +65,7 @@ const CREATE: &str = "create schema if not exists handover;";
 /// | `follow_ups` | runs that wait for their name's present run to end | at most a row for each name |
 /// | `controls` | pauses of kinds and keys, and rates; ended pauses, whose topic begins with `ended/` | limited for the cluster |
 /// | `undo_queue` | cancelled runs whose undos wait for their turn | a row for each such run |
-/// | `retentions` | the retentions that cancels use | a row for each kind that a node has registered |
+/// | `retentions` | the retentions of cancelled and failed runs | a row for each kind that a node has registered |
 /// | `start_turns` | the last start of each key with a rate | a row for each rate |
 /// | `call_turns` | the last permit of each key of `Cx::throttle` | each new key deletes up to 20 unused keys |
 /// | `samples` | the numbers behind the charts | a row for each kind and minute, for 25 hours |

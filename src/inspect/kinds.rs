@@ -37,7 +37,7 @@ pub struct KindCounts {
     pub paused: usize,
     /// The tasks that are parked or quarantined.
     pub parked: usize,
-    /// The tasks that have failed, within their retention.
+    /// The tasks that have failed, and are still kept.
     pub failed: usize,
     /// The tasks that have finished, within their retention.
     pub finished: usize,

@@ -253,7 +253,7 @@ impl TaskInfo {
 /// `handover status` flags these tasks at once, unless a delay is stated, and
 /// `handover tasks --failing` lists them. For `failing`, `step_timed_out` and `child_failed`, the
 /// delay is 60 s of failures or 10 attempts. A failed run is flagged from its failure until you
-/// dismiss it, or its state expires.
+/// retry, replace or dismiss it, or its kind's own retention ends.
 ///
 /// | reason | meaning | what to do |
 /// |---|---|---|
@@ -331,6 +331,7 @@ impl TaskInfo {
 /// | `disk` | A write to the data directory failed. The problem clears once all tasks are saved and no write has failed for 25 s. | Free space, or replace the disk. |
 /// | `unreplicated` | No peer has acknowledged some tasks' checkpoints for `silence_floor` plus 2 s, or longer with large states or an overload. | Keep the node running. Check the other nodes' connections and disks. |
 /// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
+/// | `too_many_failures` | Failed runs fill most of their share of `max_ended_bytes`, or the node has evicted one in the last 24 h. An evicted run cannot be retried. | Retry or dismiss the failed runs, or raise `max_ended_bytes`. |
 /// | `store_away` | The external store is unavailable. | Restore the database. |
 /// | `locks_not_shared` | The node takes locks, and shares only the store with other live nodes, which can hold the same locks. | Link the nodes, or use a task or a limit of 1. |
 /// | `actors_not_linked` | The node runs actors, and shares only the store with other live nodes that run them. Messages between the two sides fail or wait. | Link the nodes. |

@@ -363,6 +363,10 @@ pub trait Ledger: Send + Sync {
     /// it starts. By default it is ignored. A ledger that wraps another should forward this method.
     /// Without it, a cancelled [declared](crate::NodeBuilder::declare) task restarts when its record expires.
     ///
+    /// Exactly seven days means that the kind sets no retention. The ledger then keeps a failed run
+    /// until it is dismissed, and for seven days after that. So it does for a kind with ten years,
+    /// and for a kind that no node has recorded.
+    ///
     /// # Errors
     /// After an error, any of the retentions may be recorded.
     async fn note_retentions(&self, _kinds: &[(Kind, Duration)]) -> Result<(), StoreError> {

@@ -94,7 +94,8 @@ pub enum Change {
         /// The last state of a failed run, or the last progress and the record of a finished one.
         /// A state is saved only with `held`.
         checkpoint: Option<Checkpoint>,
-        /// The time after which the record may be deleted.
+        /// The time after which the record may be deleted. A ledger keeps most failures for longer:
+        /// see [`Ledger::note_retentions`](crate::store::Ledger::note_retentions).
         retention: Duration,
     },
     /// Marks a run as paused, if it has started and no session holds it. Answers

@@ -21,6 +21,7 @@ use crate::rules::planted::{Bug, planted};
 use crate::rules::record::{NodeRecord, Versions};
 use crate::store::MAX_PAYLOAD;
 use crate::store::client::retention;
+use crate::store::timings::distinct_from_default;
 
 /// Why a kind of task could not be registered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -153,7 +154,12 @@ impl Kinds {
 
     /// How long a store keeps the ended runs of each kind.
     pub(crate) fn retentions_in_store(&self) -> Vec<(Kind, Duration)> {
-        let mut all: BTreeMap<_, _> = self.by_kind(|it| Some(retention(it.retention))).collect();
+        let noted = |it: &KindSettings| match it.actor {
+            // Every actor has a retention, which is about closed actors.
+            Some(_) => Some(retention(it.retention)),
+            None => Some(retention(it.retention.map(distinct_from_default))),
+        };
+        let mut all: BTreeMap<_, _> = self.by_kind(noted).collect();
         // The store applies these to cancelled runs, and a cancelled declared task must not start again.
         all.extend(self.declared.iter().map(|(_, kind)| (kind.clone(), NodeRecord::MAX_RETENTION)));
         all.into_iter().collect()

@@ -270,8 +270,7 @@ pub trait Task: Send + Sync + 'static {
     /// [`Cx::receive`] fails only that call.
     ///
     /// The run fails after a fatal error, or when the attempts that [`Task::retry`] allows are used
-    /// up. The state from before the failed step is kept for
-    /// [`Task::retention`], and [`Handle::retry`](crate::Handle::retry)
+    /// up. The state from before the failed step is kept, and [`Handle::retry`](crate::Handle::retry)
     /// resumes from that state.
     fn step(
         &self,
@@ -315,8 +314,10 @@ pub trait Task: Send + Sync + 'static {
     /// How long the output of a finished run, or the last state of a failed run, is kept. During
     /// that time, `Node::run` with the same name joins the ended run. The maximum is ten years.
     ///
-    /// The default, `None`, means [`Timing::retention`](crate::Timing::retention), or seven days
-    /// with a [store](crate::NodeBuilder::store). A store keeps an ended run for at least an hour.
+    /// The default, `None`, means seven days, or without a [store](crate::NodeBuilder::store)
+    /// [`Timing::retention`](crate::Timing::retention). A failed run then stays until it is retried,
+    /// replaced, cancelled or [dismissed](crate::Handle::dismiss). If you set a retention, failed
+    /// runs expire too. A store keeps an ended run for at least an hour.
     ///
     /// A node that lacks the kind learns its retention from its peers. A store learns it from the
     /// last node that has started with the kind. Without a store, nodes forget ended runs early if

@@ -33,7 +33,7 @@ impl Default for Retry {
     /// Allows 30 consecutive attempts, with delays that start at 100 ms and double up to 60 s. That
     /// gives a failed dependency about 15 minutes to recover before the run fails.
     ///
-    /// The last state of a failed run is kept for [`Task::retention`](crate::Task::retention),
+    /// The last state of a failed run is kept,
     /// and [`Handle::retry`](crate::Handle::retry) resumes from that state.
     fn default() -> Self {
         Self { attempts: 30, first: Duration::from_millis(100), longest: Duration::from_secs(60) }

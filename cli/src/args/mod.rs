@@ -313,7 +313,8 @@ Examples:
     },
     /// Give up on failed tasks, so that they no longer need you
     #[command(after_help = "\
-A dismissed task keeps its error and its last state, and can still be retried.
+A dismissed task keeps its error and its last state for its retention, by default
+seven more days, and can still be retried.
 For an actor, the command sets each failing message aside as a dead letter, so
 that later messages follow.
 

@@ -155,7 +155,9 @@ async fn a_node_explains_itself_as_its_builder_does_with_the_modes_of_its_kinds(
     let of_kind = node.explain().into_iter().find(|text| text.contains("kind pay")).unwrap();
     assert!(of_kind.contains("mode quorum") && of_kind.contains("No task runs twice"), "{of_kind}");
     assert!(
-        node.explain().concat().contains("1 h after its end; for the kind pay, the time is 5 min")
+        node.explain()
+            .concat()
+            .contains("7 days after its end; for the kind pay, the time is 5 min")
     );
     let endless = builder().drain_budget(Duration::MAX).checkpoint_every(Duration::MAX, 0);
     assert_eq!(endless.explain().unwrap().len(), node.explain().len());

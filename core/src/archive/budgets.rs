@@ -1,5 +1,8 @@
-//! The three memory limits of an archive. Each evicts only its own oldest data, so a flood of ended jobs displaces no
-//! closed actor, and the step histories (*records*) of flows displace no tombstone.
+//! The memory limits of an archive. Each pool evicts only its own oldest data.
+//!
+//! Four pools share the budget, and give way in this order: large outputs, other tombstones, the results of children,
+//! and failures that need an operator. The last two leave a part of the budget to the others, because new ends need
+//! tombstones too. Closed actors and the step histories (*records*) of flows have limits of their own.
 
 use super::packed::{self, Packed};
 use super::{Archive, Tombstone};
@@ -10,23 +13,55 @@ use crate::timeline::FlowRecord;
 const RECORD_BUDGET_DIVISOR: usize = 8;
 /// How many tombstones are sampled to estimate which ones are the oldest.
 const SAMPLE_SIZE: usize = 1024;
+/// Evicting an output of up to this many bytes would free too little, so it stays as long as its tombstone.
+const MAX_SMALL_OUTPUT: usize = 256;
 
 /// The data that shares a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pool {
-    Tasks,
-    Actors,
     Records,
+    Actors,
+    Failures,
+    /// Children whose parents may still ask for their results.
+    Children,
+    /// The large outputs of `Tasks`. A tombstone that has lost its output still keeps its run from starting again.
+    Outputs,
+    Tasks,
 }
 
 impl Pool {
-    /// The pool of a tombstone without its flow record.
+    /// A pool's limit depends only on the pools before it, and on the archive's size.
+    const ALL: [Self; 6] =
+        [Self::Records, Self::Actors, Self::Failures, Self::Children, Self::Outputs, Self::Tasks];
+
+    /// The pool of a tombstone without its flow record and its output.
     pub(super) fn of(it: Packed<'_>) -> Self {
-        if it.is_closed_actor() { Self::Actors } else { Self::Tasks }
+        if it.is_open_failure() {
+            Self::Failures
+        } else if it.is_closed_actor() {
+            Self::Actors
+        } else if it.is_pinned() {
+            Self::Children
+        } else {
+            Self::Tasks
+        }
     }
 
     fn has(self, it: Packed<'_>) -> bool {
-        if self == Self::Records { it.record_len() > 0 } else { self == Self::of(it) }
+        match self {
+            Self::Records => it.record_len() > 0,
+            Self::Outputs => it.has_large_output() && Self::of(it) == Self::Tasks,
+            _ => self == Self::of(it),
+        }
+    }
+
+    /// The bytes that a tombstone takes in this pool, with the spare capacity that its bucket may have for it.
+    fn len_of(self, it: Packed<'_>) -> usize {
+        match self {
+            Self::Records => it.record_len(),
+            _ if self.has(it) => (it.0.len() - it.record_len()) * 9 / 8,
+            _ => 0,
+        }
     }
 }
 
@@ -41,26 +76,26 @@ struct Eviction {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budgets {
-    actor_bytes: usize,
-    pub(super) record_bytes: usize,
-    evictions: [Eviction; 3],
+    bytes: [usize; Pool::ALL.len()],
+    evictions: [Eviction; Pool::ALL.len()],
 }
 
 impl Budgets {
     pub(super) const EMPTY: Self = Self {
-        actor_bytes: 0,
-        record_bytes: 0,
-        evictions: [Eviction { horizon: None, buckets_left: 0 }; 3],
+        bytes: [0; Pool::ALL.len()],
+        evictions: [Eviction { horizon: None, buckets_left: 0 }; Pool::ALL.len()],
     };
 
     pub(super) fn add(&mut self, it: Packed<'_>) {
-        self.record_bytes += it.record_len();
-        self.actor_bytes += actor_len(it);
+        Pool::ALL.into_iter().for_each(|pool| self.bytes[pool as usize] += pool.len_of(it));
     }
 
     pub(super) fn subtract(&mut self, it: Packed<'_>) {
-        self.record_bytes -= it.record_len();
-        self.actor_bytes -= actor_len(it);
+        Pool::ALL.into_iter().for_each(|pool| self.bytes[pool as usize] -= pool.len_of(it));
+    }
+
+    pub(super) const fn bytes(&self, pool: Pool) -> usize {
+        self.bytes[pool as usize]
     }
 
     pub(super) const fn horizon(&self, pool: Pool) -> Option<Time> {
@@ -78,15 +113,10 @@ impl Budgets {
     }
 }
 
-/// With the spare capacity that its bucket may have for it.
-fn actor_len(it: Packed<'_>) -> usize {
-    if it.is_closed_actor() { (it.0.len() - it.record_len()) * 9 / 8 } else { 0 }
-}
-
 impl Archive {
     /// Evicts the oldest data of each pool until the rest fits.
     pub(super) fn trim(&mut self) {
-        for pool in [Pool::Records, Pool::Actors, Pool::Tasks] {
+        for pool in Pool::ALL {
             while self.is_over_budget(pool) {
                 if self.budgets.evictions[pool as usize].buckets_left == 0
                     && !self.raise_horizon(pool)
@@ -99,11 +129,42 @@ impl Archive {
     }
 
     const fn is_over_budget(&self, pool: Pool) -> bool {
-        let Budgets { actor_bytes, record_bytes, .. } = self.budgets;
+        let (budgets, own) = (&self.budgets, self.budgets.bytes(pool));
+        let beside = budgets.bytes(Pool::Actors) + budgets.bytes(Pool::Records);
+        let is_full = self.bytes.saturating_sub(beside) > self.budget;
         match pool {
-            Pool::Records => record_bytes > self.budget / RECORD_BUDGET_DIVISOR,
-            Pool::Actors => actor_bytes > self.budget,
-            Pool::Tasks => self.bytes.saturating_sub(actor_bytes + record_bytes) > self.budget,
+            Pool::Records => own > self.budget / RECORD_BUDGET_DIVISOR,
+            Pool::Actors => own > self.budget,
+            Pool::Failures => own > self.failure_budget(),
+            Pool::Children => own + budgets.bytes(Pool::Failures) > self.budget / 8 * 7,
+            // The newest outputs keep a share of the room that is left to them, because their callers may still wait.
+            Pool::Outputs => is_full && own > budgets.bytes(Pool::Tasks) / 4,
+            Pool::Tasks => is_full,
+        }
+    }
+
+    const fn failure_budget(&self) -> usize {
+        self.budget / 4 * 3
+    }
+
+    /// Whether open failures fill most of their share. Unlike a count of evictions, this outlasts a restart.
+    pub(crate) const fn is_crowded_by_failures(&self) -> bool {
+        self.budgets.bytes(Pool::Failures) > self.failure_budget() / 4 * 3
+    }
+
+    /// Whether any tombstone or output has gone before its time.
+    pub(crate) const fn has_evicted(&self) -> bool {
+        self.evicted_count > 0 || self.budgets.horizon(Pool::Outputs).is_some()
+    }
+
+    /// Drops the parts of a tombstone that are evicted on their own.
+    pub(super) fn strip(&self, it: Packed<'_>, tombstone: &mut Tombstone) {
+        let Some(body) = &mut tombstone.body else { return };
+        if self.budgets.evicts(Pool::Records, it) {
+            body.record = body.record.as_deref().and_then(FlowRecord::evict);
+        }
+        if self.budgets.evicts(Pool::Outputs, it) {
+            body.output = None;
         }
     }
 
@@ -130,9 +191,8 @@ impl Tombstone {
         len.filter(|len| *len > FlowRecord::MAX_EVICTED).unwrap_or(0)
     }
 
-    pub(super) fn evict_record(&mut self) {
-        if let Some(body) = &mut self.body {
-            body.record = body.record.as_deref().and_then(FlowRecord::evict);
-        }
+    pub(super) fn has_large_output(&self) -> bool {
+        let output = self.body.as_ref().and_then(|body| body.output.as_ref());
+        !self.in_ledger && output.is_some_and(|it| it.len() > MAX_SMALL_OUTPUT)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::Tombstone;
+use super::{Archive, Tombstone};
 use crate::claim::Phase;
 use crate::family;
 use crate::ids::{Kind, Name, RunId, SessionId};
@@ -28,7 +28,7 @@ pub struct Failure<'a> {
 impl Failure<'_> {
     /// The name of the tombstone that dismisses the failure. A child's failure is kept while its
     /// parent lives, so its dismissal is named as a child of the same parent, where that fits.
-    pub(super) fn dismissal_name(self) -> Option<Name> {
+    fn dismissal_name(self) -> Option<Name> {
         let (run, epoch) = (self.run.uuid, self.epoch.0.to_be_bytes());
         let hash = xxh3_128(&[self.name.as_str().as_bytes(), run.as_bytes(), &epoch].concat());
         let own = format!("{KIND}/{hash:032x}");
@@ -54,8 +54,15 @@ impl Failure<'_> {
             in_ledger: false,
             was_quiet: false,
             is_closed_actor: false,
+            is_resolved: false,
             body: None,
         })
+    }
+}
+
+impl Archive {
+    pub(crate) fn dismissal_of(&self, failure: Failure<'_>) -> Option<Tombstone> {
+        self.get(&failure.dismissal_name()?)
     }
 }
 

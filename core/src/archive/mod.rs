@@ -32,6 +32,8 @@ use crate::time::Time;
 pub const BUCKETS: u32 = 1 << 14;
 /// The default memory limit of an archive, in bytes.
 pub const DEFAULT_BUDGET: usize = 256 << 20;
+/// From this age on, a sweep asks whether a child's parent has ended, so that its result loses its precedence.
+const PIN_REVIEW_AGE: Duration = Duration::from_secs(3600);
 
 /// A change to an archive, for the disk and for watchers.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +58,8 @@ pub struct Archive {
     now: Time,
     sweep_cursor: u32,
     evicted_count: u64,
+    /// The open failures that were evicted since [`Archive::take_evicted_failures`], and the last of them.
+    evicted_failures: Option<(usize, Name)>,
     budgets: Budgets,
     changes: Vec<Change>,
 }
@@ -78,6 +82,7 @@ impl Archive {
             now,
             sweep_cursor: 0,
             evicted_count: 0,
+            evicted_failures: None,
             budgets: Budgets::EMPTY,
             changes: Vec::new(),
         }
@@ -99,6 +104,18 @@ impl Archive {
     /// The number of tombstones that were forgotten early, for lack of memory.
     pub const fn evicted_count(&self) -> u64 {
         self.evicted_count
+    }
+
+    pub(crate) const fn take_evicted_failures(&mut self) -> Option<(usize, Name)> {
+        self.evicted_failures.take()
+    }
+
+    fn count_eviction(&mut self, tombstone: &Tombstone) {
+        self.evicted_count += 1;
+        if tombstone.is_open_failure() {
+            let before = self.evicted_failures.as_ref().map_or(0, |(count, _)| *count);
+            self.evicted_failures = Some((before + 1, tombstone.name.clone()));
+        }
     }
 
     /// The number of tombstones of each kind and phase, without those that a sweep has found expired.
@@ -152,9 +169,21 @@ impl Archive {
         {
             return false;
         }
-        self.put(tombstone, &bytes);
-        self.trim();
+        if self.budgets.evicts(Pool::Outputs, Packed(&bytes)) {
+            let mut rest = tombstone.clone();
+            self.strip(Packed(&bytes), &mut rest);
+            self.revise(&rest);
+        } else {
+            self.put(tombstone, &bytes);
+            self.trim();
+        }
         true
+    }
+
+    /// Replaces the name's tombstone, whichever takes precedence.
+    pub(crate) fn revise(&mut self, tombstone: &Tombstone) {
+        self.put(tombstone, &packed::pack(tombstone, self.now));
+        self.trim();
     }
 
     fn put(&mut self, tombstone: &Tombstone, bytes: &[u8]) {
@@ -195,8 +224,7 @@ impl Archive {
     pub fn unpin(&mut self, name: &Name) {
         if let Some(tombstone) = self.get(name) {
             let body = tombstone.body.filter(|_| tombstone.age < tombstone.retention);
-            let tombstone = Tombstone { pinned: false, body, ..tombstone };
-            self.put(&tombstone, &packed::pack(&tombstone, self.now));
+            self.revise(&Tombstone { pinned: false, body, ..tombstone });
         }
     }
 
@@ -221,17 +249,22 @@ impl Archive {
         }
     }
 
-    /// Frees expired data in the next `buckets` buckets. Returns the pinned names there whose retention has passed.
-    pub fn sweep(&mut self, buckets: usize) -> Vec<Name> {
-        let mut pinned = Vec::new();
+    /// Frees expired data in the next `buckets` buckets. Returns the tombstones there that do not expire by
+    /// themselves, for a review: open failures, and pinned children that are not new.
+    pub fn sweep(&mut self, buckets: usize) -> Vec<Tombstone> {
+        let mut kept = Vec::new();
         for _ in 0..buckets.min(self.buckets.len()) {
             let swept = self.sweep_next().and_then(|number| self.buckets.get(&number));
             let all = swept.into_iter().flat_map(|bucket| packed::entries(bucket));
-            let due =
-                all.filter(|(_, it)| it.is_pinned() && it.has_outlived(Duration::ZERO, self.now));
-            pinned.extend(due.filter_map(|(_, it)| Some(it.unpack(self.now)?.name)));
+            let due = all.filter(|(_, it)| it.is_open_failure() || self.is_pin_due(*it));
+            kept.extend(due.filter_map(|(_, it)| it.unpack(self.now)));
         }
-        pinned
+        kept
+    }
+
+    fn is_pin_due(&self, it: Packed<'_>) -> bool {
+        let is_old = self.now.since(it.ended_at()) >= PIN_REVIEW_AGE;
+        it.is_pinned() && (is_old || it.has_outlived(Duration::ZERO, self.now))
     }
 
     /// Sweeps one bucket, and returns its number.
@@ -253,11 +286,13 @@ impl Archive {
             if let Some(mut tombstone) = it.unpack(self.now) {
                 self.adjust_count(&tombstone, -isize::from(it.has_body()));
                 if self.has_expired(it) || self.is_evicted(it) {
-                    self.evicted_count += u64::from(!self.has_expired(it));
+                    if !self.has_expired(it) {
+                        self.count_eviction(&tombstone);
+                    }
                     self.changes.push(Change::Removed(tombstone.name));
                 } else {
-                    // Either the body has expired, or only the flow's step history is being evicted.
-                    tombstone.evict_record();
+                    // Either the body has expired, or only a part of it is being evicted.
+                    self.strip(it, &mut tombstone);
                     self.adjust_count(&tombstone, isize::from(!tombstone.is_expired()));
                     let rest = packed::pack(&tombstone, self.now);
                     self.budgets.add(Packed(&rest));
@@ -278,6 +313,7 @@ impl Archive {
             || self.has_expired(it)
             || self.is_evicted(it)
             || self.budgets.evicts(Pool::Records, it)
+            || self.budgets.evicts(Pool::Outputs, it)
     }
 
     pub fn take_changes(&mut self) -> Vec<Change> {
@@ -286,17 +322,22 @@ impl Archive {
 
     /// The age up to which to compare tombstones with a peer's, since full archives evict different ones. `None`: all.
     pub fn max_compared_age(&self) -> Option<Duration> {
-        self.budgets.horizon(Pool::Tasks).map(|horizon| self.now.since(horizon) / 4 * 3)
+        let horizon = self.budgets.horizon(Pool::Tasks).max(self.budgets.horizon(Pool::Children));
+        horizon.map(|horizon| self.now.since(horizon) / 4 * 3)
     }
 
     /// A digest of a bucket's tombstones up to an age. Zero if there are none.
     pub fn digest(&self, bucket: u32, up_to: Option<Duration>) -> u32 {
         let all = self.buckets.get(&bucket).into_iter().flat_map(|bucket| packed::entries(bucket));
-        // Ended jobs do not shorten the time for which closed actors are compared.
+        // Ended jobs do not shorten the time for which closed actors, failures and the children of live parents are
+        // compared. Otherwise a new node would miss them.
         let compares_actors = self.budgets.horizon(Pool::Actors).is_none();
         let is_young = |it: Packed<'_>| {
+            let age = self.now.since(it.ended_at());
             (compares_actors && it.is_closed_actor())
-                || up_to.is_none_or(|age| self.now.since(it.ended_at()) < age)
+                || it.is_open_failure()
+                || (it.is_pinned() && age >= PIN_REVIEW_AGE * 2)
+                || up_to.is_none_or(|up_to| age < up_to)
         };
         let compared = all.filter(|(_, it)| is_young(*it) && !self.has_expired(*it));
         compared.fold(0, |digest, (_, it)| digest.wrapping_add(it.identity_hash()))

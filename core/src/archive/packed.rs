@@ -13,16 +13,19 @@ use crate::lease::Epoch;
 use crate::time::Time;
 
 /// The head's fields: total length, name hash, identity hash, end time, retention and flags.
-const HEAD_LEN: usize = 4 + 4 + 4 + 8 + 8 + 1;
+const HEAD_LEN: usize = 4 + 4 + 4 + 8 + 8 + 2;
 
-const HAS_BODY: u8 = 1;
-const PINNED: u8 = 2;
-const CHECKPOINTED: u8 = 4;
-const IN_LEDGER: u8 = 8;
+const HAS_BODY: u16 = 1;
+const PINNED: u16 = 2;
+const CHECKPOINTED: u16 = 4;
+const IN_LEDGER: u16 = 8;
 /// With this flag, the packed tombstone's last four bytes are the length of its `FlowRecord`.
-const HAS_RECORD: u8 = 16;
-const WAS_QUIET: u8 = 32;
-const CLOSED_ACTOR: u8 = 64;
+const HAS_RECORD: u16 = 16;
+const WAS_QUIET: u16 = 32;
+const CLOSED_ACTOR: u16 = 64;
+const RESOLVED: u16 = 128;
+const OPEN_FAILURE: u16 = 256;
+const LARGE_OUTPUT: u16 = 512;
 
 type Tail = (Name, u64, Uuid, Kind, Phase, Epoch, NodeId, Uuid, Option<Body>);
 
@@ -65,14 +68,18 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         (it.was_quiet, WAS_QUIET),
         (it.is_closed_actor, CLOSED_ACTOR),
         (it.record_len() > 0, HAS_RECORD),
+        (it.is_resolved, RESOLVED),
+        (it.is_open_failure(), OPEN_FAILURE),
+        (it.has_large_output(), LARGE_OUTPUT),
     ];
+    let flags: u16 = flags.into_iter().map(|(is_set, flag)| u16::from(is_set) * flag).sum();
     let head = [
         &(bytes.len() as u32).to_le_bytes()[..],
         &(it.name.digest() as u32).to_le_bytes(),
         &(xxh3_64(&identity) as u32).to_le_bytes(),
         &at.to_le_bytes(),
         &retention.to_le_bytes(),
-        &[flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum()],
+        &flags.to_le_bytes(),
     ];
     bytes.splice(..HEAD_LEN, head.concat());
     bytes
@@ -83,8 +90,8 @@ impl Packed<'_> {
         self.0.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
     }
 
-    fn has_flag(self, flag: u8) -> bool {
-        u8::from_le_bytes(self.field(28)) & flag != 0
+    fn has_flag(self, flag: u16) -> bool {
+        u16::from_le_bytes(self.field(28)) & flag != 0
     }
 
     /// Compares only the name's hash, without decoding: true for the name's own tombstone, and rarely for another.
@@ -121,6 +128,14 @@ impl Packed<'_> {
         self.has_flag(CLOSED_ACTOR)
     }
 
+    pub(super) fn is_open_failure(self) -> bool {
+        self.has_flag(OPEN_FAILURE)
+    }
+
+    pub(super) fn has_large_output(self) -> bool {
+        self.has_flag(LARGE_OUTPUT)
+    }
+
     pub(super) fn is_pinned(self) -> bool {
         self.has_flag(PINNED)
     }
@@ -148,6 +163,7 @@ impl Packed<'_> {
             in_ledger: self.has_flag(IN_LEDGER),
             was_quiet: self.has_flag(WAS_QUIET),
             is_closed_actor: self.is_closed_actor(),
+            is_resolved: self.has_flag(RESOLVED),
             body: body.filter(|_| self.is_pinned() || !self.has_outlived(Duration::ZERO, now)),
         })
     }

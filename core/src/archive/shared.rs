@@ -34,7 +34,7 @@ impl SharedArchives {
     }
 
     pub fn is_dismissed(&self, failure: Failure<'_>) -> bool {
-        failure.dismissal_name().is_some_and(|name| self.read().replicated.get(&name).is_some())
+        self.read().replicated.dismissal_of(failure).is_some()
     }
 
     /// Locks the archives for reading. The lock blocks the machine's writes, so hold it only briefly.

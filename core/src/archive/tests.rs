@@ -29,6 +29,7 @@ fn tombstone(index: usize) -> Tombstone {
         in_ledger: false,
         was_quiet: false,
         is_closed_actor: false,
+        is_resolved: false,
         body: Some(Body { output: Some(Bytes::from_static(b"delivered")), ..Body::default() }),
     }
 }
@@ -108,7 +109,7 @@ fn pinned_child_outlasts_its_retention_until_it_is_unpinned() {
     let (mut archive, child) = (archive(DEFAULT_BUDGET), tombstone(1));
     archive.insert(&Tombstone { pinned: true, ..child.clone() });
     archive.set_time(Time::ZERO + MEMORY * 2);
-    assert_eq!(archive.sweep(1), std::slice::from_ref(&child.name));
+    assert!(matches!(&archive.sweep(1)[..], [due] if due.name == child.name && due.is_pin_due()));
     assert_eq!(archive.get(&child.name).unwrap().body, child.body);
     archive.unpin(&child.name);
     archive.sweep(1);
@@ -206,7 +207,7 @@ fn flow_records_evict_each_other_and_never_a_tombstone() {
 
     archive.set_time(archive.time() + RETENTION);
     archive.sweep(BUCKETS as usize);
-    assert_eq!((archive.budgets.record_bytes, archive.counts().count()), (0, 0));
+    assert_eq!((archive.budgets.bytes(Pool::Records), archive.counts().count()), (0, 0));
 }
 
 #[test]
@@ -221,4 +222,66 @@ fn quiet_run_does_not_hide_the_next_run_of_a_node_that_lacked_its_tombstone() {
         }
         assert_eq!(archive.get(&first.name).as_ref(), Some(&second));
     }
+}
+
+fn with_output(index: usize, len: usize) -> Tombstone {
+    let body = Body { output: Some(vec![0; len].into()), ..Body::default() };
+    Tombstone { body: Some(body), ..tombstone(index) }
+}
+
+fn failure(index: usize) -> Tombstone {
+    Tombstone { phase: Phase::Failed, ..with_output(index, 500) }
+}
+
+/// Inserts one tombstone each microsecond, and checks the budget.
+fn fill(archive: &mut Archive, indexes: Range<usize>, of: impl Fn(usize) -> Tombstone) {
+    for index in indexes {
+        archive.set_time(Time::from_micros(index as u64));
+        assert!(archive.insert(&of(index)));
+        assert!(archive.bytes() <= archive.budget());
+    }
+}
+
+#[test]
+fn large_outputs_go_before_their_tombstones() {
+    let mut archive = archive(100_000);
+    fill(&mut archive, 0..300, |index| with_output(index, 10_000));
+    let has_output = |archive: &Archive, index| {
+        archive.get(&tombstone(index).name).unwrap().body.unwrap().output.is_some()
+    };
+    assert!((0..280).all(|index| !has_output(&archive, index)) && has_output(&archive, 299));
+    assert!(archive.has_evicted() && archive.evicted_count() == 0);
+    let from_peer = Tombstone { age: Duration::from_micros(299), ..with_output(0, 10_000) };
+    archive.insert(&from_peer);
+    assert!(!has_output(&archive, 0));
+
+    fill(&mut archive, 300..3_000, |index| with_output(index, 10_000));
+    assert!(archive.get(&tombstone(0).name).is_none() && has_output(&archive, 2_999));
+}
+
+#[test]
+fn failures_and_the_children_of_live_parents_outlast_a_flood_and_reach_a_full_peer() {
+    let mut archive = archive(100_000);
+    let long = |it| Tombstone { retention: PIN_REVIEW_AGE * 9, ..it };
+    fill(&mut archive, 0..50, |index| long(failure(index)));
+    fill(&mut archive, 50..100, |index| Tombstone { pinned: true, ..long(tombstone(index)) });
+    fill(&mut archive, 100..110, |index| Tombstone { is_resolved: true, ..long(failure(index)) });
+    let later = (PIN_REVIEW_AGE * 2).as_micros() as usize + 1_000;
+    fill(&mut archive, later..later + 3_000, tombstone);
+    for index in 0..110 {
+        let name = tombstone(index).name;
+        assert_eq!(archive.get(&name).is_some(), index < 100, "{index}");
+        assert!(index >= 100 || archive.digest(bucket_of(&name), Some(Duration::ZERO)) != 0);
+    }
+    assert_eq!((archive.take_evicted_failures(), archive.is_crowded_by_failures()), (None, false));
+}
+
+#[test]
+fn a_flood_of_failures_is_counted_and_leaves_room_for_other_ends() {
+    let mut archive = archive(100_000);
+    fill(&mut archive, 0..100, tombstone);
+    fill(&mut archive, 100..600, failure);
+    assert!((0..100).chain(520..600).all(|index| archive.get(&tombstone(index).name).is_some()));
+    let (evicted, _) = archive.take_evicted_failures().unwrap();
+    assert_eq!((evicted + counted(&archive), archive.is_crowded_by_failures()), (600, true));
 }

@@ -56,6 +56,9 @@ pub struct Tombstone {
     /// The run was an actor. Its id must stay closed, so other tombstones never displace this one (Rule 50).
     #[serde(rename = "x", default, skip_serializing_if = "Not::not")]
     pub is_closed_actor: bool,
+    /// The run's failure was dismissed, retried or replaced. If 0.5.0 drops the mark, each node sets it again.
+    #[serde(rename = "d", default, skip_serializing_if = "Not::not")]
+    pub is_resolved: bool,
     /// None once the retention has expired.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub body: Option<Body>,
@@ -112,6 +115,16 @@ impl Tombstone {
 
     pub const fn is_expired(&self) -> bool {
         self.body.is_none()
+    }
+
+    /// Whether this is the only record of a failure that needs an operator.
+    pub(crate) fn is_open_failure(&self) -> bool {
+        self.phase == Phase::Failed && !(self.is_expired() || self.is_resolved || self.in_ledger)
+    }
+
+    /// Whether the run is a pinned child, and old enough to check that its parent still lives.
+    pub(crate) fn is_pin_due(&self) -> bool {
+        self.pinned && self.age >= self.retention.min(super::PIN_REVIEW_AGE)
     }
 
     /// Reconstructs the claim that the tombstone has replaced.

@@ -52,6 +52,7 @@ pub use begin::last_run::{Intent, LastRun};
 pub use begin::late::UnmergedStates;
 pub use blocker::{Blocker, MissingNode, Stopping, TakeoverObstacle};
 pub use config::{MachineConfig, OnLostState, RolloutRules};
+pub use end::failures::EvictedFailures;
 use env::Env;
 pub use handover::drain::{GOODBYE_TIMEOUT, LAST_STEP_GRACE};
 pub use handover::dry_run::{DrainForecast, ForecastDetail};

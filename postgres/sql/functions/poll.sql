@@ -194,7 +194,8 @@ begin
 end $$;
 
 -- Deletes rows whose retention has expired. A child that its parent may still ask for is checked
--- again after a quarter of the parent's age, between a minute and a day.
+-- again after a quarter of the parent's age, between a minute and a day. A failure that needs an
+-- operator is checked again after a week. Deciding that here covers the rows that any release has written.
 create or replace function handover.delete_expired() returns void language plpgsql as $$
 declare
     names text[] := array(
@@ -207,6 +208,11 @@ begin
     if names = '{}' then
         return;
     end if;
+    with kept as (
+        update handover.tasks set delete_after = now() + interval '7 days'
+        where name = any (names) and stage = 'failed' and not dismissed and handover.keeps_failures(kind) returning name
+    )
+    select array(select unnest(names) except select name from kept) into names;
     select array_agg(child), array_agg(greatest(interval '1 minute', least(interval '1 day',
         (now() - to_timestamp(('x' || left(replace(parent.run::text, '-', ''), 12))::bit(48)::bigint / 1000)) / 4)))
     into needed, delays

@@ -193,6 +193,7 @@ async fn deltas_stay_with_a_failure_and_go_with_every_other_end() {
                 server.execute("select handover.start('t', 'k', again => true)").await;
             }
             _ => {
+                server.execute("select handover.note_retentions('{k}', '{0}')").await;
                 end(&run, failed(), Duration::ZERO).await;
                 run.store.poll("a", &Poll { beat: true, ..Poll::default() }).await.unwrap();
             }

@@ -56,6 +56,7 @@ async fn rows_of_every_stage_survive_from_version_1() {
     assert!(matches!(status("blocked").await, Status::Blocked(_)));
     assert!(matches!(status("later").await, Status::Scheduled(_)));
 
+    assert_eq!(server.number("select oldest::bigint from handover.meta").await, 4);
     old.batch_execute("select handover.cancel('started')").await.unwrap();
     assert_eq!(write_1(&old, "keep", "started", "{}").await, "cancelled");
     let cancelled =

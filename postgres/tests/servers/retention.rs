@@ -1,4 +1,4 @@
-//! How long the rows of cancelled runs and of replaced failures are kept.
+//! How long the rows of cancelled and failed runs are kept.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,8 +7,9 @@ use std::time::Duration;
 use handover::inspect::{BulkCommand, TaskQuery};
 use handover::prelude::*;
 use handover::{Error, Retry};
+use handover_postgres::MIGRATIONS;
 
-use crate::cluster::{Count, ready, soon};
+use crate::cluster::{Count, Order, ready, soon};
 use crate::support::{Server, connect, until};
 
 const EVENT: Signal<u32> = Signal::new("event");
@@ -102,4 +103,43 @@ async fn replaced_failures_keep_their_events_and_their_retention() {
         node.task(&name).retry().await.unwrap();
         assert_eq!(soon(node.get::<Digest>(&name).output()).await.unwrap(), event);
     }
+}
+
+/// Moves the rows' expiry into the past, and returns the names that a poll then leaves.
+async fn left_after_days(server: &Server, days: u32) -> Vec<String> {
+    let age =
+        format!("update handover.tasks set delete_after = delete_after - interval '{days} days'");
+    server.execute(&age).await;
+    let due = "select count(*) from handover.tasks where delete_after <= now()";
+    until("a poll has handled the expired rows", async || server.number(due).await == 0).await;
+    let rows =
+        server.client().await.query("select name from handover.tasks order by name", &[]).await;
+    rows.unwrap().iter().map(|row| row.get(0)).collect()
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn failures_stay_until_a_week_after_their_dismissal_unless_their_kind_sets_a_retention() {
+    let server = Server::new().await;
+    server.execute(&MIGRATIONS[..4].concat()).await;
+    let rows_of_version_4 = "
+        insert into handover.tasks (name, run, kind, stage, error, dismissed, delete_after)
+        select name, gen_random_uuid(), kind, stage, 'no', name = 'old dismissed', now() + interval '1 day' from (values
+            ('old', 'count', 'failed'), ('old dismissed', 'count', 'failed'), ('old finished', 'count', 'finished'),
+            ('own retention', 'digest', 'failed'), ('unknown kind', 'gone', 'failed')) it (name, kind, stage)";
+    server.execute(rows_of_version_4).await;
+    let node = node(&server, Arc::default()).await;
+    for name in ["dismissed", "retried"] {
+        let task = node.run::<Count>(name, Order { fails_at: Some(2), ..Order::of(3) }).await;
+        soon(task.unwrap().output()).await.unwrap_err();
+    }
+    for days in [30, 6] {
+        let left = left_after_days(&server, days).await;
+        assert_eq!(left, ["dismissed", "old", "retried", "unknown kind"]);
+    }
+    node.task("dismissed").dismiss().await.unwrap();
+    node.task("retried").retry().await.unwrap();
+    assert_eq!(soon(node.get::<Count>("retried").output()).await.unwrap(), 3);
+    assert_eq!(left_after_days(&server, 6).await.len(), 4);
+    assert_eq!(left_after_days(&server, 2).await, ["old", "unknown kind"]);
 }

@@ -276,6 +276,9 @@ impl JobRequest {
             Call::LookAtSaga => sagas::look(workload, node, name).await,
             Call::Dismiss => {
                 let asked = workload.model().now();
+                if let Some(task) = workload.model().tasks.get_mut(name) {
+                    task.dismissed = Some(asked);
+                }
                 if node.task(name).dismiss().await.is_ok()
                     && let Ok(info) = node.task(name).info().await
                 {

@@ -166,6 +166,8 @@ pub(super) struct Facts {
     pub(super) done: Option<Nanos>,
     /// When the task's code last gave the library a reason to fail the run.
     pub(super) gave_up: Option<Nanos>,
+    /// When the operator last tried to dismiss a failure.
+    pub(super) dismissed: Option<Nanos>,
     pub(super) commanded: Option<Commanded>,
     /// When a pause was sent whose resume has not been acknowledged.
     pub(super) pause_sent: Option<Nanos>,

@@ -135,10 +135,11 @@ impl Workload {
             max_running: settings.max_running as usize,
             has_store,
             retention: nanos(timing.retention),
-            failure_retention: match has_store {
-                true => scenario.store.retention_s.unwrap_or(3600) * SECOND,
-                false => nanos(timing.retention),
-            },
+            failure_retention: scenario
+                .store
+                .retention_s
+                .filter(|_| scenario.mode == Mode::External)
+                .map(|it| it * SECOND),
             stop_grace: nanos(timing.stop_grace),
         }));
         Self {

@@ -37,8 +37,9 @@ pub(super) struct Cluster {
     pub(super) max_running: usize,
     pub(super) has_store: bool,
     pub(super) retention: Nanos,
-    /// How long a failed run can be retried. A store keeps it for longer than the nodes do.
-    pub(super) failure_retention: Nanos,
+    /// How long a failed run can be retried, if the store's shortened retention counts as the kind's own. Otherwise
+    /// the run stays until it is dismissed.
+    pub(super) failure_retention: Option<Nanos>,
     pub(super) stop_grace: Nanos,
 }
 
@@ -600,7 +601,10 @@ impl Model {
             }
             (Command::Retry, Err(HandleError::Gone | HandleError::Unknown)) if is_calm => {
                 let failed = task.gave_up.unwrap_or(task.unstarted_at);
-                let is_expired = failed + self.cluster.failure_retention <= now;
+                let dismissed =
+                    task.dismissed.filter(|at| *at >= failed && !self.cluster.has_store);
+                let is_expired = dismissed.is_some_and(|at| at + self.cluster.retention <= now)
+                    || self.cluster.failure_retention.is_some_and(|it| failed + it <= now);
                 let excuse = task.lost_row_excuse();
                 self.findings.check_unless(excuse, Invariant::W8, name, is_expired, || {
                     format!("cannot be retried within its retention: {answer:?}")

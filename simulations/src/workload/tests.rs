@@ -37,7 +37,7 @@ impl History {
             max_running: 2,
             has_store,
             retention: 600 * SECOND,
-            failure_retention: 600 * SECOND,
+            failure_retention: Some(600 * SECOND),
             stop_grace: SECOND,
         });
         let (from, until) = (100 * SECOND, Some(130 * SECOND));

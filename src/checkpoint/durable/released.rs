@@ -87,6 +87,7 @@ fn tombstone(phase: Phase) -> Tombstone {
         in_ledger: has_failed,
         was_quiet: false,
         is_closed_actor: false,
+        is_resolved: false,
         body: (phase != Phase::Cancelled).then_some(body),
         phase,
     }

@@ -190,11 +190,10 @@ impl<T> Handle<T> {
     /// returns when the run is about to continue, on this node if possible. If another caller has
     /// already retried the run, the call changes nothing.
     ///
-    /// The last state is kept for [`Task::retention`](crate::Task::retention), even while nodes are
-    /// replaced. You can therefore fix the code, deploy it, and then retry. A run that failed on a
+    /// The last state is kept, even while nodes are replaced, unless the kind's own
+    /// [retention](crate::Task::retention) ends. You can therefore fix the code, deploy it, and then retry. A run that failed on a
     /// node of the first release of 0.1.0 has no last state.
     ///
-    /// With a store, the state is kept for as long as the run's record, by default seven days.
     /// An enqueued run waits for the limit and the rate of its key again.
     ///
     /// The run's failed [children](crate::Cx::child) are retried first, with their own failed
@@ -256,8 +255,8 @@ impl<T> Handle<T> {
 
     /// Gives up on a failed run: it no longer counts as a problem that needs an operator.
     ///
-    /// The run stays failed, and keeps its error and its last state until its retention expires. You
-    /// can still [retry](Handle::retry) it, and a failure after that needs an operator again. The
+    /// The run stays failed, and keeps its error and its last state for seven more days, or until
+    /// its kind's own [retention](crate::Task::retention) ends. You can still [retry](Handle::retry) it, and a failure after that needs an operator again. The
     /// run's children are not dismissed with it. Dismissing a run twice changes nothing.
     ///
     /// # Errors

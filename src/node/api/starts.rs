@@ -33,9 +33,8 @@ impl Node {
     /// error is guaranteed only once this node knows the run. Simultaneous calls on several nodes
     /// can all return the single run that was started.
     ///
-    /// After the [retention](crate::Task::retention), the same name starts the work again. So if
-    /// your service calls `run` whenever it starts, record the work's completion in your database,
-    /// and check that record first.
+    /// After the [retention](crate::Task::retention), the same name starts the work again. So
+    /// [declare](crate::NodeBuilder::declare) a task that your service would run whenever it starts.
     ///
     /// A new run ignores concurrency limits, and the call fails if every node is full. To let the
     /// task wait instead, use [`Node::enqueue`].

@@ -351,7 +351,8 @@ pub enum HandleError {
     /// state.
     #[error(
         "the task has failed, and its last state has expired or is unreachable: start a new run \
-         with `rerun`; to keep states longer, raise `retention`"
+         with `rerun`; to keep states longer, remove the kind's `retention`, or raise \
+         `max_ended_bytes`"
     )]
     Gone,
     /// A retry would run nothing, and the task would fail again. The task was not retried.
@@ -462,7 +463,8 @@ pub enum OutputError {
     /// The task finished, but its output has expired or is only on unreachable nodes. This error is
     /// also returned once the run has been forgotten, however it ended.
     #[error(
-        "the task has ended, but its output has expired or is unreachable: raise `retention`, or \
+        "the task has ended, but its output has expired or is unreachable: raise `retention` or \
+         `max_ended_bytes`, or \
          read outputs earlier"
     )]
     Gone,

@@ -14,8 +14,8 @@ use crate::rules::timing::{Pace, Timing};
 // The parts of the grace period that no setting changes: "Grace period" in `docs/operations/deploying.md`.
 
 const STORED: &str = "The store keeps each checkpoint, so tasks survive a stop of all nodes at \
-                      once. The store keeps an ended run for seven days, unless the kind has its \
-                      own retention.";
+                      once. The store keeps an ended run for seven days, and a failed run until \
+                      it is dismissed, unless the kind has its own retention.";
 
 /// The settings that the promises depend on.
 pub(crate) struct Promises {
@@ -300,7 +300,8 @@ impl Promises {
         format!(
             "The output of a task stays readable for {} after its end{}. A tombstone records the \
              end for another {}. A node or a data directory that is unavailable for longer can \
-             start a finished task again.",
+             start a finished task again. A failed run stays until it is retried, replaced or \
+             dismissed, unless its kind has its own retention.",
             time(self.timing.retention),
             self.retentions.iter().map(own).collect::<String>(),
             time(self.timing.tombstone_retention),
@@ -326,6 +327,7 @@ fn time(duration: Duration) -> String {
         1..1000 => format!("{ms} ms"),
         0..10_000 => format!("{} s", ms.div_ceil(10) as f64 / 100.0),
         10_000..100_000 => format!("{} s", ms.div_ceil(100) as f64 / 10.0),
+        259_200_000.. if ms.is_multiple_of(86_400_000) => format!("{} days", ms / 86_400_000),
         _ if ms.is_multiple_of(3_600_000) => format!("{} h", ms / 3_600_000),
         _ if ms.is_multiple_of(60_000) => format!("{} min", ms / 60_000),
         _ => format!("{} s", ms.div_ceil(1000)),

@@ -675,15 +675,24 @@ impl NodeBuilder {
     /// The record includes the output for [`Timing::retention`], and lasts for a further
     /// [`Timing::tombstone_retention`] without the output.
     ///
-    /// At the limit, the node forgets the oldest records early, logs one warning, and counts them
-    /// in `handover_ended_evicted_total`. Once all nodes have forgotten a run, `run` starts its
-    /// name again, and a stale copy from a partition or an old disk can resume.
+    /// At the limit, the node logs one warning, and evicts the oldest data in this order:
+    ///
+    /// 1. Outputs over 256 bytes, down to a quarter of the room. `run` still joins such a run.
+    /// 2. Records, which `handover_ended_evicted_total` counts. Once all nodes have forgotten a run,
+    ///    `run` starts its name again, and a stale copy from a partition or an old disk can resume.
+    /// 3. The results of children whose parents may still ask, once they and the failures fill seven
+    ///    eighths of the limit.
+    /// 4. Failed runs that need an operator, once they alone fill three quarters of it. The first
+    ///    screen warns before that, and reports each eviction.
+    ///
+    /// A failed run's state over 64 KiB stays on one node and its replicas. That node keeps such
+    /// states up to the same limit again. Beyond it, the oldest runs stay failed, but cannot be retried.
     ///
     /// The [timelines](crate::inspect::Timeline) of ended flows take up to an eighth of the limit on top
     /// of it. Beyond that, the node drops the oldest timelines, and keeps the ends. Closed actors have
     /// the same limit again, so other tasks never evict them.
     ///
-    /// The early forgetting includes the results of children. To avoid it, raise the limit on every
+    /// To avoid evictions, raise the limit on every
     /// node, shorten the two periods, or use a store. A new node receives the records from its
     /// peers, and a data directory keeps them through a restart.
     pub fn max_ended_bytes(mut self, limit: usize) -> Self {

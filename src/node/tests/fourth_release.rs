@@ -207,6 +207,7 @@ fn controls_and_questions_are_read_and_written_alike() {
         in_ledger: false,
         was_quiet: false,
         is_closed_actor: false,
+        is_resolved: false,
         body: None,
     };
     let entries = [

@@ -62,6 +62,7 @@ mod idle_waits;
 mod inspecting;
 mod interrupted_steps;
 mod joins;
+mod kept_failures;
 mod killed;
 mod large;
 mod later;

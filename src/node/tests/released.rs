@@ -556,6 +556,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         in_ledger: false,
         was_quiet: false,
         is_closed_actor: false,
+        is_resolved: false,
         body: None,
     };
     let body = Some(Body {

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use super::*;
 use crate::error::{Error, Result};
 use crate::registry::TaskEvent;
+use crate::rules::archive::BUCKETS;
 use crate::{HandleError, OutputError, Retry};
 
 #[derive(Clone, Default)]
@@ -235,7 +236,10 @@ async fn a_childs_dismissal_lasts_as_long_as_its_failure() {
     assert_eq!(a.task(child.as_str()).why().await.unwrap().reason, "dismissed");
     parent.cancel().await.unwrap();
     sleep(beyond_retention).await;
-    let is_empty = a.local().read(|it| it.machine().archives().read().replicated.is_empty());
-    assert!(is_empty.await.unwrap());
+    let left = a.local().read(|it| {
+        let archive = &it.machine().archives().read().replicated;
+        Vec::from_iter(archive.read_buckets(0..BUCKETS).map(|it| (it.kind.to_string(), it.pinned)))
+    });
+    assert_eq!(left.await.unwrap(), [("handover.dismissed".to_owned(), false)]);
     a.close().await;
 }

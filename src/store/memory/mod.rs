@@ -339,8 +339,13 @@ impl Ledger for MemoryStore {
     }
 
     async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
-        let rows = &mut self.begin().rows;
-        let dismiss = |it: &&Summary| rows.get_mut(&it.name).is_some_and(|row| row.dismiss(it));
+        let Tables { rows, retentions, now_ms, .. } = &mut *self.begin();
+        let dismiss = |it: &&Summary| {
+            rows.get_mut(&it.name).is_some_and(|row| {
+                let noted = retentions.get(&row.work.kind).copied();
+                row.dismiss(it, *now_ms, noted)
+            })
+        };
         Ok(Some(Applied { changed: failures.iter().filter(dismiss).count(), ..Applied::default() }))
     }
 

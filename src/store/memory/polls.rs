@@ -11,7 +11,7 @@ use super::writes::tag;
 use super::{Notice, Tables};
 use crate::rules::family;
 use crate::rules::ids::Name;
-use crate::store::timings::DEFAULT_RETENTION;
+use crate::store::timings::{DEFAULT_RETENTION, keeps_failures};
 use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
 
 /// The notice of a cancellation is dropped after this time, because its assignee must be gone.
@@ -144,7 +144,13 @@ impl Tables {
                 })
             })
         };
-        let has_expired = |row: &Row| row.end.as_ref().is_some_and(|(_, at)| *at <= self.now_ms);
+        let is_kept = |row: &Row| {
+            matches!(row.end, Some((End::Failed(_), _)))
+                && !row.dismissed
+                && keeps_failures(self.retentions.get(&row.work.kind).copied())
+        };
+        let has_expired =
+            |row: &Row| row.end.as_ref().is_some_and(|(_, at)| *at <= self.now_ms) && !is_kept(row);
         let expired = self.rows.iter().filter(|(name, row)| has_expired(row) && !is_needed(name));
         for name in expired.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.rows.remove(&name);

@@ -12,6 +12,7 @@ use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::rules::undo::UndoStage;
+use crate::store::timings::{DEFAULT_RETENTION, keeps_failures};
 use crate::store::{
     Action, Answer, Checkpoint, Claim, CommandLog, End, Enqueue, GENERATION_SHIFT, Held, Report,
     Summary, Waits, Work,
@@ -205,11 +206,24 @@ impl Row {
     }
 
     /// Dismisses the failure that a summary describes. Returns whether that has changed the row.
-    pub(super) fn dismiss(&mut self, failure: &Summary) -> bool {
-        matches!(self.end, Some((End::Failed(_), _)))
-            && (self.run, self.ended_ms()) == (failure.run, failure.ended_ms)
+    /// `noted` is the retention of the row's kind.
+    pub(super) fn dismiss(
+        &mut self,
+        failure: &Summary,
+        now_ms: u64,
+        noted: Option<Duration>,
+    ) -> bool {
+        let is_open = (self.run, self.ended_ms()) == (failure.run, failure.ended_ms)
             && self.undo.is_none()
-            && !std::mem::replace(&mut self.dismissed, true)
+            && !self.dismissed;
+        let (Some((End::Failed(_), until_ms)), true) = (&mut self.end, is_open) else {
+            return false;
+        };
+        if keeps_failures(noted) {
+            *until_ms = now_ms.saturating_add(ms(DEFAULT_RETENTION)).max(*until_ms);
+        }
+        self.dismissed = true;
+        true
     }
 
     /// Returns the time by which listings filter and sort.

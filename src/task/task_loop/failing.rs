@@ -94,7 +94,7 @@ impl TaskLoop {
                 let then = match error.is_stuck() || self.cx.shared().is_undoing() {
                     true => "it is parked with its last state: fix the cause, then `resume`",
                     false => {
-                        "the run has failed, and its last state is kept for the retention period: fix the cause, then call `Handle::retry`"
+                        "the run has failed, and its last state is kept: fix the cause, then call `Handle::retry`"
                     }
                 };
                 tracing::error!(target: "handover::task", error = one_line(error), attempts, "the task cannot continue; {then}");

@@ -54,8 +54,7 @@ pub async fn is_frozen_and_functions_work(release: &str, server: Server) {
     for row in released {
         assert!(migrated.iter().any(|today| today.starts_with(&row)), "missing: {row}");
     }
-    let oldest = server.number("select oldest::bigint from handover.meta").await;
-    assert!(oldest <= 4, "nodes of 0.5.0 must still start");
+    assert_eq!(server.number("select oldest::bigint from handover.meta").await, 4);
 
     // Signals and follow-ups are refused while the recorded node of 466079c seems to be live.
     server.execute("delete from handover.sessions").await;

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::exchange::ArchiveExchange;
+use super::failures::{EvictedFailures, LargeFailures};
 use super::reminders::TombstoneRelay;
 use crate::archive::{
     Archive, Archives, Change, Failure, SharedArchives, Tombstone, is_dismissed_name,
@@ -18,6 +19,7 @@ use crate::limits;
 use crate::machine::begin::last_run::MissedEnds;
 use crate::machine::{Env, Machine, MachineConfig};
 use crate::message::Message;
+use crate::record::NodeRecord;
 use crate::time::Time;
 
 /// The memory for tombstones of runs that a ledger records: about 30,000 of them. Late gossip of a run is recognised
@@ -42,6 +44,8 @@ pub(crate) struct Retirement {
     pub archives: SharedArchives,
     /// The ends that this node publishes and has not begun to retire, oldest first.
     pub unretired_ends: BTreeSet<(Time, Name)>,
+    pub large_failures: LargeFailures,
+    pub evicted_failures: Option<EvictedFailures>,
     /// Retired claims that are still in gossip, with the time at which each is retracted.
     pub retractions: VecDeque<(Time, Name)>,
     /// [`Env::may_retire`] at the last tick.
@@ -70,6 +74,8 @@ impl Retirement {
             kinds: replicated.counts().map(|(kind, ..)| kind.clone()).collect(),
             archives: SharedArchives::new(Archives { replicated, cached }),
             unretired_ends: BTreeSet::new(),
+            large_failures: LargeFailures::default(),
+            evicted_failures: None,
             retractions: VecDeque::new(),
             could_retire: false,
             exchange: ArchiveExchange::default(),
@@ -94,6 +100,8 @@ impl Env {
         if self.retired.kinds.len() < MAX_KINDS {
             self.retired.kinds.insert(tombstone.kind.clone());
         }
+        let revised = self.revised_failure(tombstone, false);
+        let tombstone = revised.as_ref().unwrap_or(tombstone);
         self.retired.relay.update(tombstone, self.now.at);
         let Archives { replicated, cached } = &mut *self.retired.archives.write();
         let (to, other) =
@@ -190,9 +198,12 @@ impl Machine {
 
     /// A tombstone that dismisses a failure for as long as the failure is kept.
     pub fn dismissal_tombstone(&self, failure: Failure<'_>) -> Option<Tombstone> {
-        let of_kind = self.kind_of(failure.name, failure.run).map(|it| self.env.retention_of(it));
-        let retention = of_kind.max(self.env.tombstone(failure.name).map(|it| it.retention));
-        let retention = retention.unwrap_or(self.env.config.timing.retention);
+        // A node that was stopped, or that runs 0.5.0, may bring a kept failure back at any time.
+        let of_kind = self.kind_of(failure.name, failure.run);
+        let of_kind = of_kind.filter(|it| !self.env.keeps_failures_of(it));
+        let retention = of_kind.map_or(NodeRecord::MAX_RETENTION, |it| self.env.retention_of(it));
+        let retired = self.env.tombstone(failure.name);
+        let retention = retired.map_or(retention, |it| it.retention.max(retention));
         failure.dismissal(self.env.config.me.clone(), retention)
     }
 
@@ -202,26 +213,32 @@ impl Machine {
 
     pub(crate) fn tick_archive(&mut self) {
         self.env.flush_tombstones();
-        let (pinned, evicted, budget) = {
+        let (kept, has_evicted, budget) = {
             let Archives { replicated, cached } = &mut *self.env.retired.archives.write();
             replicated.set_time(self.env.now.at);
             cached.set_time(self.env.now.at);
             cached.sweep(BUCKETS_PER_TICK);
-            (replicated.sweep(BUCKETS_PER_TICK), replicated.evicted_count(), replicated.budget())
+            (replicated.sweep(BUCKETS_PER_TICK), replicated.has_evicted(), replicated.budget())
         };
-        for child in pinned {
-            if !family::parent_of(&child)
-                .is_some_and(|(parent, _)| self.may_need_child_results(&parent))
+        for tombstone in kept {
+            self.review_failure(&tombstone);
+            if tombstone.is_pin_due()
+                && !family::parent_of(&tombstone.name)
+                    .is_some_and(|(parent, _)| self.may_need_child_results(&parent))
             {
-                self.env.retired.archives.write().replicated.unpin(&child);
+                self.env.retired.archives.write().replicated.unpin(&tombstone.name);
             }
         }
         self.env.store_archive();
-        if evicted > 0 && !std::mem::replace(&mut self.env.retired.has_warned_of_budget, true) {
+        let evicted = self.env.retired.archives.write().replicated.take_evicted_failures();
+        if let Some((count, last)) = evicted {
+            self.env.note_evicted_failures(count, last);
+        }
+        if has_evicted && !std::mem::replace(&mut self.env.retired.has_warned_of_budget, true) {
             self.env.notify(Notice::Warning(format!(
                 "the records of ended tasks fill their {budget} bytes (`max_ended_bytes`), so \
-                 this node forgets the oldest ones early, and `run` starts those names again: \
-                 raise the limit on every node, or shorten `retention` and `tombstone_retention`"
+                 this node drops the oldest large outputs early, and then the oldest records, whose \
+                 names `run` starts again: raise the limit on every node, or shorten `retention`"
             )));
         }
     }

@@ -20,9 +20,13 @@ use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
 
 impl Env {
-    /// The retention of a kind. A node that does not run the kind uses the longest retention among the peers that do,
-    /// because it keeps copies for them.
     pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
+        self.own_retention_of(kind).unwrap_or(self.config.timing.retention)
+    }
+
+    /// The retention that a kind sets. A node that does not run the kind uses the longest retention among the peers
+    /// that do, because it keeps copies for them.
+    pub(super) fn own_retention_of(&self, kind: &Kind) -> Option<Duration> {
         let retention_in = |record: &NodeRecord| record.retention.get(kind).copied();
         let of_kind = match self.config.record.kinds.contains_key(kind) {
             true => retention_in(&self.config.record),
@@ -32,13 +36,13 @@ impl Env {
                 .filter_map(|(_, peer)| retention_in(peer.record.as_ref()?))
                 .max(),
         };
-        of_kind.map_or(self.config.timing.retention, |time| time.min(NodeRecord::MAX_RETENTION))
+        of_kind.map(|time| time.min(NodeRecord::MAX_RETENTION))
     }
 }
 
 impl Task {
-    /// How long a run's output is kept. It does not expire while the parent lives (Rule 29), undos remain (Rule 39), or
-    /// a node declares the task (Rule 49).
+    /// How long a run's output is kept. It does not expire while the parent lives (Rule 29), undos remain (Rule 39), a
+    /// node declares the task (Rule 49), or its failure needs an operator.
     pub(crate) fn retention(&self, env: &Env) -> Duration {
         if self.end.as_deref().is_some_and(|end| end.claim.is_deletion()) {
             return Duration::ZERO;
@@ -49,7 +53,9 @@ impl Task {
         {
             return NodeRecord::MAX_RETENTION;
         }
-        self.spec.as_ref().map_or(env.config.timing.retention, |it| env.retention_of(&it.kind))
+        self.retention_of_failure(env)
+            .or_else(|| Some(env.retention_of(&self.spec.as_ref()?.kind)))
+            .unwrap_or(env.config.timing.retention)
     }
 
     /// Republishes an end whose publisher is gone. A node with a copy does that, or else the name's home node.
@@ -357,6 +363,10 @@ impl Task {
         let timing = &env.config.timing;
         let (retention, keep_for) = (self.retention(env), timing.tombstone_retention);
         if env.now.at.since(at) < retention {
+            if end.claim.phase == Phase::Failed {
+                // A dismissal shortens the retention, but does not wake this task.
+                env.set_alarm_in(&self.name, timing.retention.min(keep_for));
+            }
             return env.set_alarm(&self.name, at + retention);
         }
         // A node that has just started may still meet a peer that resumed the run without knowing its end (Rule 14).

@@ -4,14 +4,15 @@
 //! its terminal claim with its output. It is stored and replicated in `Ending`, and then published in `Closed`.
 //!
 //! `outputs.rs` maintains the end's copies, `records.rs` adds a flow's record, `retry.rs` continues a failed run,
-//! `aside.rs` keeps a failure under a second name, and `cleanup.rs` removes expired records. `retire.rs` replaces the
-//! end with a tombstone, which `archiving.rs` keeps, `exchange.rs` and `reminders.rs` send to new peers, and
-//! `restore.rs` turns back into an end.
+//! `aside.rs` keeps a failure under a second name, `failures.rs` keeps it until it is resolved, and `cleanup.rs`
+//! removes expired records. `retire.rs` replaces the end with a tombstone, which `archiving.rs` keeps, `exchange.rs`
+//! and `reminders.rs` send to new peers, and `restore.rs` turns back into an end.
 
 pub(crate) mod archiving;
 mod aside;
 pub(crate) mod cleanup;
 pub(crate) mod exchange;
+pub(crate) mod failures;
 pub(crate) mod outputs;
 mod records;
 pub(crate) mod reminders;

@@ -25,6 +25,9 @@ const MAX_CHILD_ARGS: usize = 512;
 
 /// The most ends that a publisher keeps before it retires the oldest. A drain has to pass each of them on.
 const MAX_UNRETIRED_ENDS: usize = 256;
+/// An end retires at this age at the latest. Its tombstone states its retention, while 0.5.0 would drop the whole end
+/// after an hour, in a long deploy or a rollback.
+const MAX_UNRETIRED_AGE: Duration = Duration::from_secs(1800);
 /// The most ends that begin to retire in one tick. Each costs every node a write.
 const RETIREMENTS_PER_TICK: usize = 512;
 
@@ -34,8 +37,10 @@ pub(crate) enum RetireStage {
     Due(Time),
     /// The output was requested from the checkpoint store at this time.
     LoadingOutput(Time),
-    /// The last state is too large for a tombstone, so the end is not retired until it expires.
-    TooLarge,
+    /// The last state has this many bytes, too many for a tombstone, so the end is not retired until it expires.
+    TooLarge(usize),
+    /// This node has too many such states, so the end is retired without its own.
+    Evicted,
 }
 
 /// The last contribution of this task to the counts and lists in [`Env`], so that [`Task::update_end_counts`] can correct them.
@@ -43,6 +48,8 @@ pub(crate) enum RetireStage {
 pub(crate) struct EndAccounting {
     is_ended: bool,
     unretired_since: Option<Time>,
+    /// The time of the failure and the size of its state, in [`RetireStage::TooLarge`].
+    large_failure: Option<(Time, usize)>,
 }
 
 impl Task {
@@ -68,10 +75,18 @@ impl Task {
         let counted = EndAccounting {
             is_ended: has_end && self.active_local().is_none(),
             unretired_since: self.published_end_at().filter(|_| is_unretired),
+            large_failure: match self.rare.retiring {
+                Some(RetireStage::TooLarge(len)) => self.published_end_at().map(|at| (at, len)),
+                _ => None,
+            },
         };
         let before = std::mem::replace(&mut self.end_accounting, counted);
         env.known.ended_count =
             env.known.ended_count + usize::from(counted.is_ended) - usize::from(before.is_ended);
+        if before.large_failure != counted.large_failure {
+            let large = &mut env.retired.large_failures;
+            large.update(&self.name, before.large_failure, counted.large_failure);
+        }
         if before.unretired_since != counted.unretired_since {
             if let Some(at) = before.unretired_since {
                 env.retired.unretired_ends.remove(&(at, self.name.clone()));
@@ -106,13 +121,14 @@ impl Task {
             // A replica may still send the output.
             Some(RetireStage::Due(since)) if end.lacks_output => since + timeout * 2,
             Some(RetireStage::LoadingOutput(since)) => since + timeout,
-            Some(RetireStage::TooLarge) => return,
+            Some(RetireStage::TooLarge(_)) => return,
             _ => now,
         };
         if now < due {
             env.set_alarm(&self.name, due);
         } else if is_expired
             || end.lacks_output
+            || self.rare.retiring == Some(RetireStage::Evicted)
             || (in_ledger && end.claim.phase != Phase::Finished)
         {
             self.retire_end(env, None);
@@ -166,7 +182,7 @@ impl Task {
                 self.retire_end(env, output.filter(|it| it.len() <= MAX_CACHED_OUTPUT));
             }
             Some(state) if state.len() > limits::OUTPUT => {
-                self.rare.retiring = Some(RetireStage::TooLarge);
+                self.rare.retiring = Some(RetireStage::TooLarge(state.len()));
             }
             output => self.retire_end(env, output),
         }
@@ -204,6 +220,11 @@ impl Task {
         if pinned && local.spec.args.len() <= MAX_CHILD_ARGS {
             body.args = local.spec.args.clone();
         }
+        let retention = match self.retention_of_failure(env).filter(|_| can_be_retried) {
+            _ if is_deleted => Duration::ZERO,
+            Some(of_failure) => of_failure,
+            None => env.retention_of(&local.spec.kind),
+        };
         let highest = self.claims.highest_epoch().filter(|_| !can_be_retried);
         Some(Tombstone {
             name: claim.name,
@@ -213,7 +234,7 @@ impl Task {
             epoch: highest.unwrap_or(claim.epoch),
             session: claim.session,
             age: Duration::ZERO,
-            retention: if is_deleted { Duration::ZERO } else { env.retention_of(&local.spec.kind) },
+            retention,
             checkpointed: claim.checkpointed,
             pinned,
             in_ledger,
@@ -221,6 +242,7 @@ impl Task {
             is_closed_actor: !is_deleted
                 && !in_ledger
                 && env.config.actor_kinds.contains(&local.spec.kind),
+            is_resolved: false,
             body: (!claim.output_expired).then_some(body),
         })
     }
@@ -228,7 +250,11 @@ impl Task {
     /// Makes all nodes replace a run by its tombstone. This node must have no active claim on the task.
     pub(crate) fn retire(&mut self, env: &mut Env, tombstone: Tombstone) {
         debug_assert!(self.active_local().is_none() && tombstone.has_valid_phase());
-        env.archive(&tombstone);
+        let is_refused = !env.archive(&tombstone) && env.tombstone(&self.name).is_none();
+        if is_refused && tombstone.is_open_failure() && tombstone.age < tombstone.retention {
+            // It is older than failures that the archive has evicted.
+            env.note_evicted_failures(1, self.name.clone());
+        }
         env.store_archive();
         self.purge_retired(env, &tombstone);
         env.announce_retired(tombstone);
@@ -445,12 +471,20 @@ impl Machine {
             self.env.agenda.deferred.extend(own);
         }
         let kept = MAX_UNRETIRED_ENDS.min(self.env.config.max_names / 20);
-        let surplus =
-            self.env.retired.unretired_ends.len().saturating_sub(kept).min(RETIREMENTS_PER_TICK);
-        let oldest = self.env.retired.unretired_ends.iter().take(surplus);
-        for name in oldest.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
+        let unretired = &self.env.retired.unretired_ends;
+        let surplus = unretired.len().saturating_sub(kept);
+        // Age alone retires no end whose output may be on an absent node, and no child that a parent may look for.
+        let loses_nothing = |name: &Name| {
+            let end = self.tasks.get(name).and_then(|task| task.end.as_deref());
+            end.is_some_and(|end| !end.lacks_output) && !self.env.has_living_parent(name)
+        };
+        let old = unretired.iter().skip(surplus);
+        let old = old.take_while(|(at, _)| now.since(*at) >= MAX_UNRETIRED_AGE);
+        let due = unretired.iter().take(surplus).chain(old.filter(|(_, name)| loses_nothing(name)));
+        for name in Vec::from_iter(due.take(RETIREMENTS_PER_TICK).map(|(_, name)| name.clone())) {
             self.update(&name, |task, _| task.rare.retiring = Some(RetireStage::Due(now)));
             self.env.agenda.dirty.insert(name);
         }
+        self.limit_large_failures();
     }
 }

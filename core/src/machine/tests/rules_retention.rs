@@ -238,7 +238,8 @@ fn a_restart_makes_no_end_younger() {
 /// The monotonic clock restarts with the host, so the end on the disk is older than that clock.
 #[test]
 fn a_machine_that_was_off_at_night_begins_its_daily_job_anew() {
-    let setup = Setup { durable: true, seeds: false, ..Setup::default() };
+    let timing = Timing { retention: S * 3600, ..Timing::default() };
+    let setup = Setup { timing, durable: true, seeds: false, ..Setup::default() };
     let (mut world, nodes) = World::cluster_of(1, 1, &setup);
     world.goal = 5;
     world.start(&nodes[0], "a");

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
-use crate::archive::Tombstone;
+use crate::archive::{Failure, Tombstone};
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event, Notice};
 use crate::message::Message;
 use crate::mode::Mode;
+use crate::record::NodeRecord;
 use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);
@@ -423,4 +424,50 @@ fn dead_nodes_end_is_dropped_without_its_tombstone_if_the_ledger_has_it() {
         assert!(world.nodes[&at].machine.env.is_forgotten(&owner), "{at}");
     }
     assert_eq!(world.stretches.len(), 1);
+}
+
+/// 0.5.0 drops a whole end after an hour, but obeys the retention in a tombstone.
+#[test]
+fn an_old_end_retires_with_its_retention_however_few_there_are() {
+    let setup = Setup { durable: true, seeds: false, ..Setup::default() };
+    let (mut world, nodes) = World::cluster_of(1, 1, &setup);
+    world.goal = 5;
+    world.failing.insert((name("failed"), nodes[0].clone()));
+    for task in ["failed", "finished"] {
+        world.start(&nodes[0], task);
+    }
+    world.run_for(S * 3);
+    assert_eq!(archived(&world, &nodes[0]), 0);
+    world.crash(&nodes[0]);
+    world.unix += 2 * 3600;
+    let disk = world.disk_of(&nodes[0]);
+    let back = world.boot("n0", setup, disk);
+    world.run_for(S * 15);
+    for (task, days) in [("failed", 3650), ("finished", 7)] {
+        let Tombstone { retention, body, .. } = tombstone(&world, &back, task).unwrap();
+        assert!(retention == S * 86_400 * days && body.unwrap().output.is_some(), "{task}");
+    }
+    world.start(&back, "finished");
+    world.run_for(S * 3);
+    assert_eq!(world.finished[&name("finished")].len(), 1);
+}
+
+/// 0.5.0 gives a failure, and its dismissal, the retention of an hour.
+#[test]
+fn a_failure_that_the_last_release_has_retired_stays_until_it_is_dismissed() {
+    let (mut world, nodes) = cluster(1, &setup());
+    world.failing.extend(nodes.iter().map(|node| (name("a"), node.clone())));
+    world.start(&nodes[0], "a");
+    world.run_for(S * 5);
+    let (hour, own) = (S * 3600, tombstone(&world, &nodes[0], "a").unwrap());
+    let old = Tombstone { name: name("b"), retention: hour, age: hour / 2, ..own };
+    world.give(&nodes[0], Event::FetchedTombstone(old.clone()));
+    assert_eq!(tombstone(&world, &nodes[0], "b").unwrap().retention, NodeRecord::MAX_RETENTION);
+
+    let failure = Failure { name: &old.name, run: old.run, epoch: old.epoch };
+    let dismissal = failure.dismissal(nodes[1].clone(), hour).unwrap();
+    world.give(&nodes[0], Event::FailureDismissed(dismissal));
+    world.run_for(S);
+    let dismissed = tombstone(&world, &nodes[0], "b").unwrap();
+    assert!(dismissed.is_resolved && dismissed.retention.abs_diff(hour * 3 / 2) < S);
 }

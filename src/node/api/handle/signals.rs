@@ -88,8 +88,8 @@ impl<T> Sending<T> {
     /// may have up to 4 KiB. The call fails with [`SignalError::OlderNode`] beside a node of 0.2.0.
     ///
     /// # A failed run that is set aside
-    /// The run needs an operator until it is retried or dismissed, or its retention ends. Without a
-    /// store, the retention starts again. A failure that was already dismissed is only replaced.
+    /// The run needs an operator until it is retried or dismissed, or its kind's own retention
+    /// ends. Without a store, that starts again. A failure that was already dismissed is only replaced.
     ///
     /// After a retry, the run continues beside the name's present run. It keeps its idempotency
     /// keys and its children, and its code still sees the old name. It gets only the signals that

@@ -82,6 +82,7 @@ impl Control {
             self.network_faults(),
             self.of_network(),
             self.of_disk(),
+            vec![self.of_failures()],
             vec![self.of_store(), self.of_split_locks(), self.of_split_actors()],
             vec![unreplicated::of_node(&self.machine.all_unacknowledged(), self.clock.boot())],
             self.import_troubles(),
@@ -258,6 +259,27 @@ impl Control {
             Why::urgent("joining", text, "start the other nodes, or check the network")
         });
         vec![voters, namesake, crowded, joining]
+    }
+
+    fn of_failures(&self) -> Option<Why> {
+        let text = match self.machine.evicted_failures() {
+            Some(evicted) => format!(
+                "has evicted {} to stay within `max_ended_bytes`, most recently {} {} ago; an \
+                 evicted run cannot be retried",
+                count(evicted.count, "failed run", "failed runs"),
+                evicted.last,
+                span(ms(self.clock.boot().since(evicted.last_at)))
+            ),
+            None if self.machine.is_crowded_by_failures() => {
+                "has little room left for failed runs within `max_ended_bytes`, and evicts the \
+                 oldest when it has none; an evicted run cannot be retried"
+                    .to_owned()
+            }
+            None => return None,
+        };
+        let advice = "retry or dismiss the tasks that `handover tasks --failing` lists, or raise \
+                      `max_ended_bytes` on every node";
+        Some(Why::urgent("too_many_failures", text, advice))
     }
 
     fn of_disk(&self) -> Vec<Option<Why>> {
