@@ -90,7 +90,7 @@ async fn main() -> anyhow::Result<()> {
         println!("Nothing is measured without --bench, which `cargo bench` gives.");
         return Ok(());
     }
-    let builder = Node::builder("encoding").listen("127.0.0.1:0");
+    let builder = Node::builder("encoding").in_memory().listen("127.0.0.1:0");
     let node = builder.task(Empty::<false>).task(Empty::<true>).start().await?;
     node.wait_ready().await?;
     for kib in [1, 8, 64, 1024] {

@@ -27,7 +27,7 @@ impl Task for Count {
 #[tokio::main]
 async fn main() -> Result<()> {
     let id = process::id().to_string(); // the default id is the host name
-    let mut node = Node::builder("demo").node_id(id).declare(Count, [("sheep", 1000)]);
+    let mut node = Node::builder("demo").node_id(id).in_memory().declare(Count, [("sheep", 1000)]);
     if let Some(seed) = env::args().nth(1) {
         node = node.seeds(seed.parse::<SocketAddr>()?); // any node of the cluster
     }

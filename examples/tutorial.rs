@@ -73,7 +73,7 @@ async fn main() -> Result<()> {
     let (Some(id), Some(address)) = (args.next(), args.next()) else {
         return Err(Error::fatal("usage: tutorial NODE_ID ADDRESS [SEED]"));
     };
-    let mut node = Node::builder("tutorial").node_id(id).listen(address).revision("1");
+    let mut node = Node::builder("tutorial").node_id(id).listen(address).revision("1").in_memory();
     if let Some(seed) = args.next() {
         node = node.seeds(seed.parse::<SocketAddr>()?);
     }

@@ -106,7 +106,7 @@
 //! # #[tokio::main] async fn main() -> Result<()> {
 //! let node = Node::builder("shop").single_process().actor(Auction).start().await?;
 //! assert_eq!(node.actor::<Auction>("vase").ask(Bid(700)).await?, 700);
-//! # Ok(node.leave().await?) }
+//! # node.close().await; Ok(()) }
 //! ```
 //!
 //! # Names and locks need no task

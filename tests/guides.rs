@@ -38,7 +38,7 @@ impl<S: Shop> Flow for Order<S> {
 
 async fn start<MyShop: Shop>(shop: MyShop) -> Result<bool> {
     // ANCHOR: start
-    let node = Node::builder("shop").task(Order(shop)).start().await?;
+    let node = Node::builder("shop").in_memory().task(Order(shop)).start().await?;
     node.wait_ready().await?;
     let order = node.run::<Order<MyShop>>("order/42", 2500).await?;
     order.signal(APPROVED, true).await?;

@@ -97,6 +97,7 @@ fn node(id: &str, seeds: impl Into<Seeds>, steps: &Steps) -> NodeBuilder {
     // Steps that wait end when their test says so.
     timing.stop_grace = SOON * 2;
     Node::builder(observer::cluster_name())
+        .in_memory()
         .node_id(id)
         .seeds(seeds)
         .revision("r1")

@@ -46,6 +46,7 @@ async fn node() -> Node {
     let mut timing = Timing::default();
     timing.solo_after = Duration::from_millis(100);
     let node = Node::builder("admin")
+        .in_memory()
         .node_id("a")
         .revision("r1")
         .timing(timing)

@@ -105,14 +105,20 @@ impl Task for Slow {
 fn builder(id: &str) -> NodeBuilder {
     let mut timing = Timing::default();
     timing.solo_after = Duration::from_secs(2);
-    Node::builder(cluster_name()).node_id(id).revision("1").timing(timing).task(Slow::new())
+    Node::builder(cluster_name())
+        .in_memory()
+        .node_id(id)
+        .revision("1")
+        .timing(timing)
+        .task(Slow::new())
 }
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_drain_is_counted_and_only_tasks_that_move_earn_time() {
     let (systemd, slow) = (Systemd::new(), Slow::new());
-    let old = Node::builder(cluster_name()).node_id("old").revision("1").task(slow.clone());
+    let old =
+        Node::builder(cluster_name()).in_memory().node_id("old").revision("1").task(slow.clone());
     let old = old.drain_budget(PATIENCE * 5).start().await.unwrap();
     systemd.notifier().spawn(&old);
     assert_eq!(count(&systemd.until("READY=1").await, "STOPPING=1"), 0);
@@ -162,7 +168,7 @@ impl Task for Protected {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, as systemd does")]
 async fn a_protected_step_earns_its_whole_time() {
     let (systemd, slow) = (Systemd::new(), Slow::new());
-    let node = Node::builder(cluster_name()).node_id("old").revision("1");
+    let node = Node::builder(cluster_name()).in_memory().node_id("old").revision("1");
     let node = node.task(Protected(slow.clone())).start().await.unwrap();
     systemd.notifier().spawn(&node);
     systemd.until("READY=1").await;

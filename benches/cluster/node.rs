@@ -109,6 +109,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let recorder = Arc::new(Recorder::new(log));
     let latencies = Latencies::default();
     let mut builder = Node::builder("bench")
+        .in_memory()
         .node_id(&options.id)
         .listen("127.0.0.1:0")
         .seeds(Seeds::Addresses(options.seed))
@@ -138,7 +139,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
     let report = node.drain_on(signal::term_or_int()).await;
     say(&Event::Drained { report: serde_json::to_value(&report)? });
-    node.leave().await?;
+    node.leave().await.unwrap_or_else(|error| eprintln!("{error}"));
     recorder.flush().context("the step log could not be written")?;
     drop(std::hint::black_box(ballast));
     Ok(report.exit_code())

@@ -48,7 +48,7 @@ async fn worker(id: &str, seed: SocketAddr, length: Duration) -> Result<Node> {
         println!("{request}");
         Ok(())
     });
-    let node = Node::builder("auctions").actor(Auction(length)).task(Order(shop));
+    let node = Node::builder("auctions").in_memory().actor(Auction(length)).task(Order(shop));
     let node = node.node_id(id).seeds(seed).start().await?;
     node.wait_ready().await?;
     Ok(node)

@@ -49,7 +49,7 @@ impl agency::Agency for Printed {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let node = Node::builder("booking").task(Booking(Printed)).start().await?;
+    let node = Node::builder("booking").in_memory().task(Booking(Printed)).start().await?;
     node.wait_ready().await?;
     for (trip, answer) in [("Oslo", Some(true)), ("Rome", Some(false)), ("Lima", None)] {
         let booking = node.run::<Booking<Printed>>(format!("trip/{trip}"), trip.into()).await?;

@@ -60,6 +60,7 @@ spec:
         - {name: HANDOVER_LISTEN, value: "0.0.0.0:7946"}
         - {name: HANDOVER_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: HANDOVER_SEEDS, value: "sheep-nodes:7946"}
+        - {name: HANDOVER_IN_MEMORY, value: "1"}   # accepts that a stop of all pods loses the tasks
         - {name: HANDOVER_DRAIN_BUDGET, value: "45"}   # how long a pod waits for a successor
         - {name: HANDOVER_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: HANDOVER_HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

@@ -97,6 +97,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         span(options.alone_after_ms),
     );
     let mut builder = Node::builder("ledgers")
+        .in_memory()
         .node_id(&options.id)
         .listen(&options.listen)
         .seeds(Seeds::Addresses(options.seed.clone()))
@@ -128,6 +129,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     match node.leave().await {
         // They find out by themselves.
         Err(LeaveError::Unheard { .. }) => say(&Event::Unheard),
+        // The report's exit code says so.
+        Err(error @ LeaveError::Lost(_)) => eprintln!("{error}"),
         left => left?,
     }
     Ok(report.exit_code())

@@ -68,7 +68,7 @@ async fn node(id: &str, server: Option<&Server>, seed: Option<&Node>) -> Node {
         seed.into_iter().fold(node.task(Order).task(Ship), |node, seed| node.seeds(seed.address()));
     let node = match server {
         Some(server) => node.store(server.store().await),
-        None => node.queue(),
+        None => node.queue().in_memory(),
     };
     let node = node.start().await.unwrap();
     node.wait_for(1 + usize::from(seed.is_some())).await.unwrap();

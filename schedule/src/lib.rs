@@ -12,7 +12,7 @@
 //! # async fn example() -> Result<()> {
 //! let nightly = Times::new("30 2 * * *", "Europe/Berlin", Missed::Once)?;
 //! let schedules = Schedules::default().add::<Report>("report", nightly, |time| time.date().to_string())?;
-//! let node = Node::builder("shop").task(Report).task(schedules.clone()).start().await?;
+//! let node = Node::from_env("shop").task(Report).task(schedules.clone()).start().await?;
 //! schedules.start(&node).await?; // on every node
 //! # Ok(()) }
 //! ```

@@ -374,7 +374,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
     };
     let node = match site.disks.as_ref().filter(|_| !site.layout.diskless.contains(&life.host)) {
         Some(disks) => node.data_dir(disks.join(&life.host)),
-        None => node,
+        None => node.in_memory(),
     };
     let node = match mode {
         Mode::External => node

@@ -68,7 +68,7 @@ pub(crate) struct Scenario {
     /// all tasks. H4 still requires their last states.
     #[serde(default)]
     pub(crate) may_abandon: bool,
-    /// Nodes wait for their cluster and for a successor, as with `Node::from_env`.
+    /// Nodes wait for their cluster and for a successor, as the library's do by default.
     #[serde(default)]
     pub(crate) strict_rollouts: bool,
     /// Every machine has a disk: what its node keeps there outlives the process.

@@ -48,7 +48,7 @@ pub enum DirectoryError {
     },
     /// The directory belongs to another node.
     #[error(
-        "the data directory {path:?} belongs to node {found}, but this is node {expected}: give this node its own directory, or restore its previous node id"
+        "the data directory {path:?} belongs to node {found}, but this is node {expected}: give this node its own directory, or set no node id, so that it takes the directory's"
     )]
     OtherNode {
         /// The directory.
@@ -362,6 +362,12 @@ impl DataDirectory {
         *identity = changed;
         Ok(())
     }
+}
+
+/// Returns the node that the directory belongs to. [`DataDirectory::open`] checks that again under the lock, and
+/// reports any error.
+pub(crate) fn owner(path: &Path) -> Option<NodeId> {
+    Some(read(path).ok()??.node)
 }
 
 /// The lock file is never deleted: another process might just have opened it. With it comes when it was last changed, in

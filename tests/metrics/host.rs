@@ -56,6 +56,7 @@ impl Host {
         let cut = Arc::new(Cut::default());
         let seeds: Vec<_> = others.iter().map(|host| host.node.address()).collect();
         let builder = Node::builder(observer::cluster_name())
+            .in_memory()
             .node_id(id)
             .seeds(Seeds::Addresses(seeds))
             .revision(setup.revision)

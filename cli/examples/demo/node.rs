@@ -47,7 +47,7 @@ async fn start(cluster: &str, role: &Role) -> Result<Node> {
     }
     builder = match database_url() {
         Some(url) => builder.store(Postgres::connect(&url).await?),
-        None => builder.queue(),
+        None => builder.queue().in_memory(),
     };
     let node = builder.start().await?;
     node.wait_ready().await?;

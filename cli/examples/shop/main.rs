@@ -43,6 +43,9 @@ struct Settings {
     advertise: Option<SocketAddr>,
     #[arg(long)]
     seed: Vec<SocketAddr>,
+    /// Forms a cluster of its own if no seed answers.
+    #[arg(long)]
+    may_start_alone: bool,
     #[arg(long, default_value = "r1")]
     revision: String,
     #[arg(long, value_enum, default_value = "first")]
@@ -119,9 +122,11 @@ impl Settings {
     fn builder(&self) -> Result<NodeBuilder> {
         let mode = if self.voters.is_empty() { Mode::Available } else { Mode::Quorum };
         let mut node = Node::builder(&self.cluster)
+            .in_memory()
             .node_id(&self.id)
             .listen(self.listen)
             .revision(&self.revision)
+            .wait_for_cluster(!self.may_start_alone)
             .labels(&self.label)
             .mode(mode)
             .voters(&self.voters)

@@ -36,7 +36,7 @@ async fn full_node() -> Result<(Node, SocketAddr)> {
     let (loopback, mut timing) = (SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), Timing::default());
     timing.solo_after = Duration::from_millis(300);
     let builder = Node::builder(cluster_name()).node_id("solo").listen(loopback).timing(timing);
-    let node = builder.max_running(1).task(Busy).start().await?;
+    let node = builder.max_running(1).in_memory().task(Busy).start().await?;
     node.wait_ready().await?;
     node.run::<Busy>("busy", "confidential".to_owned()).await?;
     let admin = Admin::new(&node).read_token(READ).change_token(CHANGE).data_token(DATA);

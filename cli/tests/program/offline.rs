@@ -149,7 +149,8 @@ impl Task for Pay {
 
 #[tokio::test]
 async fn a_node_explains_itself_as_its_builder_does_with_the_modes_of_its_kinds() {
-    let builder = || Node::builder("shop").node_id("a").revision("r1").voters(["a"]).task(Pay);
+    let builder =
+        || Node::builder("shop").in_memory().node_id("a").revision("r1").voters(["a"]).task(Pay);
     let node = builder().start().await.unwrap();
     assert_eq!(node.explain(), builder().explain().unwrap());
     let of_kind = node.explain().into_iter().find(|text| text.contains("kind pay")).unwrap();

@@ -71,7 +71,7 @@ pub(crate) fn builder(cluster: &str, id: &str, work: &Work) -> NodeBuilder {
     timing.gossip_interval = Duration::from_millis(100);
     timing.solo_after = Duration::from_millis(50);
     timing.boot_wait = Duration::ZERO;
-    Node::builder(cluster).node_id(id).revision("r1").timing(timing).task(work.clone())
+    Node::builder(cluster).in_memory().node_id(id).revision("r1").timing(timing).task(work.clone())
 }
 
 pub(crate) async fn becomes(node: &Node, name: &str, state: TaskState) {

@@ -18,7 +18,7 @@ fn a_wrong_key_on_one_node() {
         "a key that this node does not hold",
         "give all nodes of the cluster the same keys",
     ]);
-    b.status(&["b is alone: no seed answers", "key"]);
+    b.status(&["b has not met its cluster", "the handshake fails", "check the key"]);
     drop(b);
     a.sees_up(&site.spawn("b", Some(&a), &KEY));
 }
@@ -34,7 +34,7 @@ fn a_wrong_name_of_the_cluster() {
         "their sender uses another cluster name",
         "give all nodes the same cluster name",
     ]);
-    b.status(&["b is alone: no seed answers", "name"]);
+    b.status(&["b has not met its cluster", "the handshake fails", "the cluster name"]);
 }
 
 #[test]
@@ -43,7 +43,9 @@ fn a_wrong_seed() {
     // Held, so that no other test's node comes to listen there.
     let nobody = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = nobody.local_addr().unwrap().to_string();
-    let a = site.spawn("a", None, &["--seed", &seed]);
+    let waiting = site.spawn("w", None, &["--seed", &seed]);
+    waiting.status(&["w has not met its cluster", &seed, "handover stop-waiting w"]);
+    let a = site.spawn("a", None, &["--seed", &seed, "--may-start-alone"]);
     a.status(&["a is alone: no seed answers", &seed, "check the seed addresses"]);
     let _b = site.node("b", Some(&a), &[]);
     a.calms_down();

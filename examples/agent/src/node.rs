@@ -20,7 +20,7 @@ pub async fn serve(ready: impl FnOnce(Addresses) + Send + 'static) -> Result<u8>
     let told = signal::term_or_int();
     let setting = |name| var(name).with_context(|| format!("set {name}"));
     let model = Model::new(&setting("MODEL_URL")?, &setting("MODEL")?)?;
-    let node = Node::builder("agent")
+    let node = Node::builder("agent").in_memory()
         .node_id(setting("NODE")?)
         .key(Key::from_secret(&setting("CLUSTER_KEY")?)?)
         .seeds(var("SEED").map_or(Seeds::None, Seeds::Dns))

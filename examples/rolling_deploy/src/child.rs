@@ -40,6 +40,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let key = std::env::var(KEY).with_context(|| format!("{KEY} is not set"))?;
     let log = Arc::new(StepLog::open(&options.logs, &options.id)?);
     let node = Node::builder("rolling-deploy")
+        .in_memory()
         .node_id(&options.id)
         .key(Key::from_secret(&key)?)
         .listen("127.0.0.1:0")
@@ -56,7 +57,7 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
     let report = node.drain_on(signal::term_or_int()).await;
     say(&Event::Drained { report: serde_json::to_value(&report)? });
     if let Err(error) = node.leave().await {
-        // Nothing is lost by it, and the tasks are in other hands or not, as the report says.
+        // The exit code comes from the report.
         eprintln!("{}: {error}", options.id);
     }
     Ok(report.exit_code())

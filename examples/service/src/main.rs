@@ -6,6 +6,7 @@
 //! curl 127.0.0.1:8080/count/sheep
 //! ```
 //!
+//! In a container, set `HANDOVER_DATA_DIR` or `HANDOVER_IN_MEMORY=1`.
 //! docs/operations/deploying.md has the variables for a cluster.
 
 use std::time::Duration;

@@ -127,7 +127,7 @@ impl Count {
         (timing.silence_floor, timing.fence_after, timing.boot_wait) = (ms(5000), ms(2000), ms(0));
         let node =
             Node::builder(observer::cluster_name()).node_id(id).revision("r1").timing(timing);
-        node.checkpoint_every(ms(200), 1 << 20).task(self.clone())
+        node.checkpoint_every(ms(200), 1 << 20).in_memory().task(self.clone())
     }
 
     /// A node that joins the other one, or is a cluster of its own.

@@ -104,7 +104,7 @@ async fn node_with_a_wrong_key_waits_while_the_store_lists_another() {
     let (server, count) = (Server::new().await, Count::default());
     let node = async |id, key| {
         let node = count.builder(id, &server.url()).await.key(Key::new([key; 32]));
-        node.seeds(Seeds::Store).wait_for_cluster(true)
+        node.seeds(Seeds::Store)
     };
     let old = ready(node("old", 1).await, None).await;
     let new = node("new", 2).await.start().await.unwrap();

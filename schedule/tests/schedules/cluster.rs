@@ -54,7 +54,7 @@ impl Tick {
         let mut timing = Timing::default();
         (timing.gossip_interval, timing.boot_wait) = (Duration::from_millis(100), Duration::ZERO);
         timing.solo_after = Duration::from_millis(50);
-        let node = Node::builder(observer::cluster_name()).node_id(id);
+        let node = Node::builder(observer::cluster_name()).node_id(id).in_memory();
         let mut node = node.revision("r1").timing(timing);
         if let Some(store) = store {
             node = node.store(store.clone());
@@ -202,7 +202,8 @@ async fn start_returns_while_the_seeds_are_down_and_the_schedule_begins_later() 
     let mut timing = Timing::default();
     timing.alone_after = Duration::from_secs(15);
     let node = Node::builder(observer::cluster_name()).revision("r1").timing(timing);
-    let node = node.seeds(silent_seed.local_addr().unwrap()).task(tick.clone());
+    let node = node.seeds(silent_seed.local_addr().unwrap()).wait_for_cluster(false);
+    let node = node.in_memory().task(tick.clone());
     let node = node.task(schedules.clone()).start().await.unwrap();
     timeout(Duration::from_secs(6), schedules.start(&node)).await.unwrap().unwrap();
     assert!(!node.is_ready());

@@ -44,8 +44,9 @@ impl Trigger for Signals {
 
 /// # Serve and shut down
 impl Node {
-    /// Waits until [`Node::is_ready`] is true, which can take a minute. Cancel-safe. It does not
-    /// wait for a [`ready_check`](crate::NodeBuilder::ready_check), which may need your first tasks.
+    /// Waits until [`Node::is_ready`] is true, which never happens with wrong seeds or a wrong key.
+    /// Cancel-safe. It does not wait for a
+    /// [`ready_check`](crate::NodeBuilder::ready_check), which may need your first tasks.
     ///
     /// Run this concurrently with [`Node::drain_on`], so that the process reacts to a stop signal
     /// that arrives during the wait.
@@ -64,9 +65,7 @@ impl Node {
     /// for a liveness probe.
     ///
     /// A node is also unready while the tasks' runtime is blocked, and until its
-    /// [`ready_check`](crate::NodeBuilder::ready_check) has passed. Without
-    /// [`wait_for_cluster`](crate::NodeBuilder::wait_for_cluster), a node whose seeds or key are
-    /// wrong becomes ready as a cluster of its own.
+    /// [`ready_check`](crate::NodeBuilder::ready_check) has passed.
     pub fn is_ready(&self) -> bool {
         self.local().board.view().serves()
     }
@@ -168,9 +167,11 @@ impl Node {
     /// exits with [`DrainReport::code`] should log this method's error instead of returning it.
     ///
     /// # Errors
+    /// [`LeaveError::Lost`] if work is lost, as when the last node of a cluster in memory leaves with
+    /// unfinished tasks or actors. To discard them on purpose, call [`Node::close`] instead.
+    ///
     /// After [`LeaveError::Unstoppable`], the node remains a member, because its peers would
-    /// otherwise start tasks that still run here. After any other error the node is closed: either
-    /// a peer did not acknowledge the notification, or the node was already closed.
+    /// otherwise start tasks that still run here. After any other error the node is closed.
     pub async fn leave(&self) -> Result<(), LeaveError> {
         // One that is under way, or over, gives its report.
         self.drain().await;
@@ -180,6 +181,14 @@ impl Node {
             Err(closed) => Err(closed),
         };
         self.local().running.join().await;
+        // Only now is the report final.
+        let DrainReport { abandoned: mut lost, cut_protected, .. } = self.local().board.report();
+        lost.extend(cut_protected);
+        lost.sort_unstable();
+        lost.dedup();
+        if !lost.is_empty() {
+            return Err(LeaveError::Lost(lost));
+        }
         // Another call of this may have been the first.
         let goodbye = goodbye.or_else(|closed| self.local().board.goodbye().ok_or(closed))?;
         if goodbye.acknowledged < goodbye.told {

@@ -62,7 +62,7 @@ pub(crate) struct Draining {
     cut_protected: BTreeSet<Name>,
     waiting: Vec<oneshot::Sender<DrainReport>>,
     report: Option<DrainReport>,
-    /// The report is final.
+    /// The node has tried to leave, so only an unstoppable task can still change the report.
     is_closed: bool,
 }
 
@@ -217,19 +217,26 @@ impl Draining {
         })
     }
 
-    /// Removes the tasks that were saved after the drain's end from the abandoned ones. Adds none,
-    /// because a peer that has taken a task answers for it. None if the report is missing or final.
+    /// Removes the tasks that were saved after the drain's end from the abandoned ones. Adds only
+    /// those that could not be stopped before, because a peer that has taken a task answers for it.
+    /// None if the report is missing, or was closed before and has not changed.
     pub(crate) fn close(
         &mut self,
         own: &BTreeMap<Name, Claim>,
         whereabouts: &Whereabouts,
     ) -> Option<&DrainReport> {
         let still_abandoned = self.count_fates(own, whereabouts).abandoned;
-        let report = self.report.as_mut().filter(|_| !self.is_closed)?;
-        self.is_closed = true;
+        let is_abandoned = |name: &Name| still_abandoned.binary_search(name).is_ok();
+        let report = self.report.as_mut()?;
+        let late: Vec<Name> = report.unstoppable.extract_if(.., |it| is_abandoned(it)).collect();
+        if std::mem::replace(&mut self.is_closed, true) && late.is_empty() {
+            return None;
+        }
         let before = report.abandoned.len();
-        report.abandoned.retain(|name| still_abandoned.binary_search(name).is_ok());
+        report.abandoned.retain(is_abandoned);
         report.released += before - report.abandoned.len();
+        report.abandoned.extend(late);
+        report.abandoned.sort_unstable();
         Some(report)
     }
 

@@ -52,6 +52,20 @@ pub enum StartError {
         /// The missing setting or other reason.
         why: &'static str,
     },
+    /// The node has kinds of tasks, but no store, no data directory, and no
+    /// [`in_memory`](crate::NodeBuilder::in_memory).
+    #[error(
+        "this node has nowhere to keep its tasks{}: give it a `store` or a `data_dir`, or call \
+         `in_memory()` to accept that they are lost when all nodes stop; with `Node::from_env`, \
+         set HANDOVER_DATABASE_URL, HANDOVER_DATA_DIR or HANDOVER_IN_MEMORY=1",
+        why.as_ref().map(|why| format!(" ({why})")).unwrap_or_default()
+    )]
+    #[non_exhaustive]
+    NoStorage {
+        /// The reason why a lone node of [`Node::from_env`](crate::Node::from_env) has no default
+        /// data directory.
+        why: Option<String>,
+    },
     /// A network limit is too low.
     #[error(transparent)]
     Limit(#[from] InvalidLimit),
@@ -503,7 +517,16 @@ pub enum LeaveError {
         listed(.0)
     )]
     Unstoppable(Vec<Name>),
-    /// Some peers did not acknowledge that this node is leaving.
+    /// The node has left, and work of these tasks is lost. They are the tasks in
+    /// [`DrainReport::abandoned`](crate::DrainReport::abandoned) and
+    /// [`DrainReport::cut_protected`](crate::DrainReport::cut_protected), sorted by name.
+    #[error(
+        "work is lost, because {} not handed over in full: keep another node running or use a \
+         `store` or a `data_dir`, and allow the drain enough time",
+        listed(.0)
+    )]
+    Lost(Vec<Name>),
+    /// Some peers did not acknowledge that this node is leaving. No work is lost.
     #[error(
         "only {heard} of {told} peers acknowledged that this node is leaving: the others will \
          notice its absence after the failure timeout (`silence_floor`)"

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::config::Config;
 use super::listen::{self, Listening, dead_after, unanswered};
 use super::revision;
+use crate::checkpoint::directory;
 use crate::clock;
 use crate::node::Node;
 use crate::node::backend::Inner;
@@ -43,7 +44,7 @@ use crate::node::shared::{FORWARDER, INBOX, QUEUE};
 use crate::node::shared::{fresh_uuid, metrics};
 use crate::rules::archive::Archive;
 use crate::rules::declared::DeclaredNames;
-use crate::rules::ids::SessionId;
+use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::import::ImportStage;
 use crate::rules::limits;
 use crate::rules::location::Location;
@@ -213,6 +214,15 @@ async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
     }
 }
 
+/// Prefers the data directory's id to a default one, because a recreated container has a new host name.
+async fn node_id(Config { settings, node_id, .. }: &Config) -> NodeId {
+    let Some(path) = settings.data_dir.clone().filter(|_| settings.node_id.is_none()) else {
+        return node_id.clone();
+    };
+    let owner = settings.executor.blocking(move || directory::owner(&path)).await;
+    owner.ok().flatten().unwrap_or_else(|| node_id.clone())
+}
+
 /// Returns this build's revision, and notes the id of the flows' code in `kinds`.
 async fn identify_build(parts: &Parts) -> String {
     let Parts { config: Config { settings, .. }, kinds, .. } = parts;
@@ -357,7 +367,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let (config, board) = (&parts.config, parts.board.clone());
     let (settings, clock) = (&config.settings, config.settings.clock.clone());
     let wall_ms = clock.wall_ms();
-    let me = SessionId::new(config.node_id.clone(), fresh_uuid(wall_ms));
+    let me = SessionId::new(node_id(config).await, fresh_uuid(wall_ms));
     let revision = identify_build(&parts).await;
     let rollout = settings.rollout.map_or_else(revision::rollout, |number| Ok(Some(number)))?;
     let location = super::location::detect(settings)?;

@@ -32,6 +32,7 @@ use crate::task::Job;
 ///
 /// let node = Node::builder("shop")
 ///     .task(import)
+///     .data_dir("/var/lib/shop")
 ///     .listen("0.0.0.0:7946")
 ///     .seeds(Seeds::Dns("shop-headless:7946".into()))
 ///     .key(Key::from_secret(secret)?)
@@ -67,7 +68,8 @@ impl Node {
 
 /// # Register tasks and start
 impl NodeBuilder {
-    /// Registers a kind of task, so that this node can run tasks of that kind.
+    /// Registers a kind of task, so that this node can run tasks of that kind. The node then needs
+    /// a [`store`](Self::store), a [`data_dir`](Self::data_dir) or [`in_memory`](Self::in_memory).
     pub fn task<J: Job>(mut self, task: J) -> Self {
         if let Err(error) = self.0.kinds.register(task) {
             self.0.bad_task.get_or_insert(error);
@@ -76,7 +78,8 @@ impl NodeBuilder {
     }
 
     /// Declares that this process is the cluster's only node, as on a laptop or in a test.
-    /// [`start`](Self::start) then returns a ready node, unless that takes over 5 s.
+    /// [`start`](Self::start) then returns a ready node, unless that takes over 5 s. The setting
+    /// implies [`in_memory`](Self::in_memory).
     ///
     /// After a crash and a restart, it resumes the tasks of its store or data directory within a
     /// second, because it waits neither for peers nor for the failure timeout of its predecessor.
@@ -95,7 +98,7 @@ impl NodeBuilder {
     /// two seconds of the start, can [quarantine](crate::Task#poison-tasks) a task.
     pub fn single_process(mut self) -> Self {
         self.0.is_single_process = true;
-        self
+        self.in_memory()
     }
 
     /// Opens the sockets and the data directory, and starts looking for peers.
@@ -114,13 +117,19 @@ impl NodeBuilder {
     pub async fn start(mut self) -> Result<Node, StartError> {
         let origins = self.0.apply_environment()?;
         let checked = self.0.check().map_err(|error| origins.blame(error))?;
-        boot::start(checked).await.map_err(|error| origins.blame(error))
+        let chosen = checked.settings.data_dir.clone().filter(|_| origins.has_default_directory);
+        let node = boot::start(checked).await.map_err(|error| origins.blame(error))?;
+        if let Some(path) = chosen {
+            tracing::info!(target: "handover::node", path = %path.display(), "this node keeps its tasks in a default data directory: set HANDOVER_DATA_DIR to choose another");
+        }
+        Ok(node)
     }
 }
 
 /// # Join a cluster
 impl NodeBuilder {
-    /// Sets the node's id, which should stay the same across restarts. Default: the host name.
+    /// Sets the node's id, which should stay the same across restarts. Default: the id that the
+    /// [data directory](Self::data_dir) remembers, or else the host name.
     ///
     /// The id has at most 64 bytes and no control characters. Do not give two running processes the
     /// same id. The cluster distinguishes them by their sessions, but an operator cannot. So set
@@ -183,7 +192,10 @@ impl NodeBuilder {
     }
 
     /// Sets a directory that belongs to this node alone and is kept across restarts. Default: none,
-    /// so everything is kept in memory.
+    /// except for a [lone node](Node::from_env#defaults) of `from_env`.
+    ///
+    /// The directory remembers its node's id, and refuses another [`node_id`](Self::node_id). Never
+    /// start a second node on a copy of it: that node would replace the first.
     ///
     /// With data directories, checkpoints survive a stop of the whole cluster, and a restarted node
     /// replaces its previous session at once.
@@ -213,6 +225,16 @@ impl NodeBuilder {
     #[cfg(feature = "redb")]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.data_dir = Some(path.into());
+        self
+    }
+
+    /// Lets a node with kinds of tasks start without a [`store`](Self::store) and a
+    /// [`data_dir`](Self::data_dir). Default: such a node fails with [`StartError::NoStorage`].
+    ///
+    /// Its tasks then survive deploys and crashes on the other nodes, but **are lost when all nodes
+    /// stop**. This is only a permission: a store or a data directory beside it still applies.
+    pub fn in_memory(mut self) -> Self {
+        self.0.allows_memory = true;
         self
     }
 
@@ -252,7 +274,7 @@ impl NodeBuilder {
 /// # Deploys
 impl NodeBuilder {
     /// Sets whether a node with [seeds](Self::seeds) stays unready, and starts nothing, until it has
-    /// met its cluster. Default: on with [`Node::from_env`], and otherwise off.
+    /// met its cluster. Default: on.
     ///
     /// A rollout with a wrong key, cluster name or port then halts, and the old nodes keep the
     /// tasks. The node logs why it waits. It is up as soon as one of these holds:
@@ -273,13 +295,17 @@ impl NodeBuilder {
     /// The rule cannot see a cluster that the seeds do not list, as with another headless Service,
     /// another database, or one virtual address for all nodes. Nor can it tell old nodes on another
     /// port or behind a firewall from dead ones, so those must not be outnumbered by new nodes.
+    ///
+    /// With `false`, a node whose seeds do not answer forms its own cluster after
+    /// [`Timing::alone_after`] (60 s), even if its key is wrong. It stays unready if all its tasks
+    /// use the mode `Lonely` or `Quorum`, or if a seed answers only over TCP.
     pub fn wait_for_cluster(mut self, on: bool) -> Self {
         self.0.waits_for_cluster = on;
         self
     }
 
     /// Sets whether a draining node with [seeds](Self::seeds) waits for another node if its tasks
-    /// would be lost. Default: on with [`Node::from_env`], and otherwise off.
+    /// would be lost. Default: on.
     ///
     /// The node keeps running the tasks for its whole [`drain_budget`](Self::drain_budget), and
     /// hands them to the first node that joins. It also waits for the sake of paused, queued and

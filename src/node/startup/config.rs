@@ -19,6 +19,7 @@ pub(crate) struct Config {
     pub(crate) settings: Settings,
     pub(crate) timing: Timing,
     pub(crate) voters: Voters,
+    /// Unless the user has set it, the id in the data directory takes precedence.
     pub(crate) node_id: NodeId,
     pub(crate) labels: Vec<Label>,
     pub(crate) listen: SocketAddr,
@@ -57,7 +58,7 @@ impl Settings {
             return Err(error.into());
         }
         crate::rules::ids::check_cluster(&self.cluster)?;
-        let node_id = match &self.node_id {
+        let node_id = match self.node_id.as_ref().or(self.default_id.as_ref()) {
             Some(id) => NodeId::new(id)?,
             None => host_name()?,
         };
@@ -103,6 +104,9 @@ impl Settings {
             None if listen.ip().is_loopback() => Key::derived("loopback").into(),
             None => return Err(StartError::ListenWithoutKey(listen)),
         };
+        if self.lacks_storage() {
+            return Err(StartError::NoStorage { why: None });
+        }
         Ok(Config {
             settings: self,
             timing,

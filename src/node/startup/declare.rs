@@ -12,7 +12,7 @@ impl NodeBuilder {
     /// ```no_run
     /// # use handover::{Node, Task};
     /// # async fn example(billing: impl Task<Args = ()>, feed: impl Task<Args = u32>) -> handover::Result<()> {
-    /// let node = Node::builder("shop")
+    /// let node = Node::from_env("shop")
     ///     .declare(billing, [("billing", ())])
     ///     .declare(feed, (0..12).map(|shard| (format!("feed/{shard}"), shard)))
     ///     .start()

@@ -4,14 +4,16 @@ mod defaults;
 pub mod for_admin;
 mod grace;
 mod keys;
+mod local_disk;
 mod origins;
 #[cfg(test)]
 mod tests;
 mod values;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use self::local_disk::LocalDisk;
 use self::values::{SeedList, Variables, invalid};
 use super::builder::NodeBuilder;
 use super::settings::Settings;
@@ -29,6 +31,7 @@ const SEEDS: &str = "HANDOVER_SEEDS";
 const KEY: &str = "HANDOVER_KEY";
 const SECOND_KEY: &str = "HANDOVER_SECOND_KEY";
 const DATA_DIR: &str = "HANDOVER_DATA_DIR";
+const IN_MEMORY: &str = "HANDOVER_IN_MEMORY";
 const DATABASE_URL: &str = "HANDOVER_DATABASE_URL";
 const VOTERS: &str = "HANDOVER_VOTERS";
 
@@ -44,6 +47,7 @@ pub(super) struct Environment {
     listen: Option<String>,
     advertise: Option<String>,
     data_dir: Option<PathBuf>,
+    local_disk: LocalDisk,
 }
 
 /// # Create a node from the environment
@@ -55,13 +59,14 @@ impl Node {
     /// | variable | value | default |
     /// |---|---|---|
     /// | `HANDOVER_CLUSTER` | the cluster's name | `cluster` |
-    /// | `HANDOVER_NODE_ID` | the [node's id](NodeBuilder::node_id) | the host name, [extended on loopback](#defaults) |
+    /// | `HANDOVER_NODE_ID` | the [node's id](NodeBuilder::node_id) | the id in the data directory, or the host name, [extended on loopback](#defaults) |
     /// | `HANDOVER_LISTEN` | `IP:PORT` for peers. A bare IP has port 7946. `7946` and `:7946` mean all interfaces. | a free port on loopback; with `HANDOVER_ADVERTISE`, `:7946` |
     /// | `HANDOVER_ADVERTISE` | the IP or `IP:PORT` at which [peers reach this node](NodeBuilder::advertise) | the address on the route to the peers |
     /// | `HANDOVER_SEEDS` | names or addresses, with the listen port unless they have one; or `store`, for [`Seeds::Store`](crate::Seeds::Store) | `store` with a database and `HANDOVER_LISTEN`, otherwise none |
     /// | `HANDOVER_KEY` | the secret of the [cluster key](crate::Key::from_secret) | none, which allows only loopback |
     /// | `HANDOVER_SECOND_KEY` | a secret that the node accepts too, during a rotation | none |
-    /// | `HANDOVER_DATA_DIR` | the [data directory](NodeBuilder::data_dir) | none |
+    /// | `HANDOVER_DATA_DIR` | the [data directory](NodeBuilder::data_dir) | none, except for a [lone node](#defaults) |
+    /// | `HANDOVER_IN_MEMORY` | `1` or `true` for [`NodeBuilder::in_memory`] | `0` |
     /// | `HANDOVER_DATABASE_URL` | the Postgres to which `handover_admin::run` connects | none |
     /// | `HANDOVER_MODE` | `available`, `lonely`, `quorum` or `external` | `quorum` with voters, `external` with a database, otherwise `available` |
     /// | `HANDOVER_VOTERS` | the ids of the [voters](NodeBuilder::voters) | none |
@@ -81,12 +86,15 @@ impl Node {
     /// whose copy of the secret differs by quotes, a byte order mark or a line ending.
     ///
     /// # Defaults
-    /// [`wait_for_cluster`](NodeBuilder::wait_for_cluster) and
-    /// [`wait_for_successor`](NodeBuilder::wait_for_successor) are on.
-    ///
     /// Without a listen address, seeds, voters and a store, the node is a
     /// [`single_process`](NodeBuilder::single_process) without an accept delay: it is ready at once,
-    /// and stops at once.
+    /// and stops at once. That default does not imply [`in_memory`](NodeBuilder::in_memory).
+    ///
+    /// If such a lone node has kinds of tasks, and neither a data directory nor `in_memory`, it gets
+    /// a directory for its cluster and working folder, and logs the path. The directory is in
+    /// `$XDG_STATE_HOME/handover`, by default `~/.local/state/handover`. `start` fails with
+    /// [`StartError::NoStorage`] if that directory is locked or cannot be written, or would vanish:
+    /// in a container, or on a known platform such as Kubernetes, Heroku or Fly.io.
     ///
     /// Nodes on loopback share a host name, so their default id ends with the listen port. On a
     /// free port, the id of a node with seeds or a store ends with a random number, unless the node
@@ -113,7 +121,6 @@ impl Node {
 
 fn from_variables(cluster: String, variables: Variables<'_>) -> NodeBuilder {
     let mut settings = Settings::new(cluster);
-    (settings.waits_for_cluster, settings.waits_for_successor) = (true, true);
     let mut environment = Environment::default();
     environment.error = read_names(variables, &mut settings)
         .and_then(|()| environment.read_network(variables, &mut settings))
@@ -190,6 +197,8 @@ impl Environment {
             return Err(invalid(DATA_DIR, problem));
         }
         settings.data_dir.clone_from(&self.data_dir);
+        settings.allows_memory = variables.parse(IN_MEMORY, values::switch)?.unwrap_or(false);
+        self.local_disk = LocalDisk::detect(variables, Path::new("/"));
         Ok(())
     }
 }

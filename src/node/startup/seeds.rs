@@ -18,12 +18,8 @@ use crate::rules::backoff::Backoff;
 /// The addresses at which a node finds its first peers. One responding seed is enough, because the
 /// node learns of the other peers by gossip.
 ///
-/// If no address or DNS seed answers, the node forms its own cluster after
-/// [`alone_after`](crate::Timing::alone_after) (60 s), **even if its seeds or its key are wrong**.
-/// It stays unready instead if all its tasks use the mode `Lonely` or `Quorum`, or if a seed answers
-/// only over TCP. Of new nodes that reach each other only over TCP, one gets ready. With
-/// [`wait_for_cluster`](crate::NodeBuilder::wait_for_cluster), the rule of that setting replaces
-/// all the waits on this page.
+/// A node with seeds starts nothing until it has met its cluster.
+/// [`wait_for_cluster`](crate::NodeBuilder::wait_for_cluster) has the rule.
 ///
 /// Nodes find each other only if they have the same key and cluster name, and their port is open
 /// for both UDP and TCP. Behind NAT, set [`advertise`](crate::NodeBuilder::advertise).
@@ -42,23 +38,19 @@ pub enum Seeds {
     /// then at intervals that double up to [`Seeds::RESOLVE_EVERY`]. The node's own address is
     /// ignored.
     ///
-    /// For the first node of a cluster, the name resolves to nothing or only to that node. The node
-    /// still starts, and is up after `alone_after` (60 s by default) unless another node responds
-    /// sooner.
-    ///
-    /// In Kubernetes, set `publishNotReadyAddresses` on the service. Otherwise the name omits pods
-    /// that are not ready, and pods that start together each begin alone.
+    /// The name must list the nodes that are not ready yet, or a first start waits for ever. In
+    /// Kubernetes, set `publishNotReadyAddresses` on the service.
     Dns(String),
     /// The nodes that use the same [store](crate::NodeBuilder::store) and this option. The node
     /// records its address in the store, and reads the other addresses as often as it would resolve
     /// a DNS name.
     ///
-    /// The node is up at once if no other node has polled the store in the last 5 s. Otherwise it
-    /// is up when a peer responds, or after `solo_after`.
+    /// The node is up within a second if no other node has polled the store in the last 5 s.
+    /// Otherwise it waits until it has met its cluster.
     ///
-    /// A node that listens on all interfaces, or sets `advertise`, waits for `alone_after` if the
-    /// store lists an address that does not respond, and for as long as another node lists its own
-    /// address. On Linux, it meanwhile records each of its host's addresses in turn.
+    /// A node that listens on all interfaces, or sets `advertise`, also waits for as long as another
+    /// node lists its own address. On Linux, a node that waits records each of its host's addresses
+    /// in turn.
     Store,
 }
 

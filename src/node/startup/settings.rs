@@ -27,6 +27,8 @@ pub(super) const DEFAULT_LISTEN: &str = "127.0.0.1:0";
 pub(crate) struct Settings {
     pub(crate) cluster: String,
     pub(crate) node_id: Option<String>,
+    /// Replaces the host name as the id of a node that has none, and whose data directory has none.
+    pub(crate) default_id: Option<String>,
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
     pub(crate) seeds: Seeds,
@@ -36,6 +38,8 @@ pub(crate) struct Settings {
     pub(crate) has_own_seeds: bool,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) data_dir: Option<PathBuf>,
+    /// A node with kinds may start without a store and a data directory.
+    pub(crate) allows_memory: bool,
     pub(crate) kinds: Kinds,
     pub(crate) bad_task: Option<RegisterError>,
     pub(crate) revision: Option<String>,
@@ -89,15 +93,17 @@ impl Settings {
         Self {
             cluster,
             node_id: None,
+            default_id: None,
             listen: DEFAULT_LISTEN.into(),
             advertise: None,
             seeds: Seeds::None,
-            waits_for_cluster: false,
-            waits_for_successor: false,
+            waits_for_cluster: true,
+            waits_for_successor: true,
             ready_check: None,
             has_own_seeds: false,
             keyring: None,
             data_dir: None,
+            allows_memory: false,
             kinds: Kinds::default(),
             bad_task: None,
             revision: None,
@@ -151,6 +157,12 @@ impl Settings {
             has_ready_check: self.ready_check.is_some(),
             waits_for_successor: self.waits_for_successor && has_seeds,
         }
+    }
+
+    /// Whether the node would keep its tasks only in memory, without the user's permission.
+    pub(super) fn lacks_storage(&self) -> bool {
+        let has_storage = self.store.is_some() || self.data_dir.is_some();
+        !self.kinds.is_empty() && !has_storage && !self.allows_memory
     }
 
     pub(crate) fn mode(&self) -> Mode {

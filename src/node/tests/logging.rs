@@ -28,7 +28,7 @@ async fn a_drain_leaves_one_summary_in_the_log_of_what_became_of_its_tasks() {
     }
     let report = timeout(SOON, node.drain()).await.unwrap();
     assert_eq!(timeout(SOON, node.drain()).await.unwrap(), report);
-    timeout(SOON, node.leave()).await.unwrap().unwrap();
+    timeout(SOON, node.leave()).await.unwrap().unwrap_err();
 
     let text = fs::read_to_string(file.path()).unwrap();
     let summary = |line: &&str| line.contains(" INFO handover::drain: drained ");

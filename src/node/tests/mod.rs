@@ -225,7 +225,7 @@ pub(super) fn builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeB
 
 /// A node with the system's sockets and clock, and with its own control thread.
 fn real_builder(id: &str, seeds: Seeds, may_end: Arc<AtomicBool>) -> NodeBuilder {
-    Node::builder(cluster_name())
+    Node::builder(cluster_name()).in_memory()
         .node_id(id)
         .seeds(seeds)
         .revision("r1")

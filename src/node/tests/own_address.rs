@@ -193,7 +193,7 @@ async fn the_hosts_own_name_among_the_seeds_does_not_make_it_advertise_loopback(
 async fn a_first_node_that_lists_only_itself_leaves_loopback_for_its_first_peer() {
     let hosts = [1, 2].map(Host::new);
     *hosts[0].seeds.lock() = vec!["127.0.1.1:9".parse().unwrap()];
-    let first = hosts[0].node().start().await.unwrap();
+    let first = hosts[0].node().wait_for_cluster(false).start().await.unwrap();
     first.wait_ready().await.unwrap();
     first.run::<Count>("early", CountTo { end: 1, pause_ms: 100 }).await.unwrap();
     assert!(first.address().ip().is_loopback());
@@ -232,16 +232,22 @@ async fn a_peer_in_a_vpn_does_not_keep_two_nodes_from_linking_in_their_own_netwo
 
 #[tokio::test(start_paused = true)]
 async fn nodes_meet_through_the_store_although_each_first_announces_a_wrong_address() {
-    let (hosts, store, mut nodes) = ([1, 2, 3].map(Host::new), Listing::default(), Vec::new());
-    for host in &hosts {
-        let node = host.node().store(store.clone()).seeds(Seeds::Store).start().await.unwrap();
-        node.wait_ready().await.unwrap();
-        assert_eq!(node.peers().len(), nodes.len(), "it is not ready before it has met them");
-        nodes.push(node);
-        sleep(LONG * 3).await;
+    for waits in [true, false] {
+        let (hosts, store, mut nodes) = ([1, 2, 3].map(Host::new), Listing::default(), Vec::new());
+        for host in &hosts {
+            let node = host.node().store(store.clone()).seeds(Seeds::Store);
+            let node = node.wait_for_cluster(waits).start().await.unwrap();
+            timeout(LONG * 10, node.wait_ready()).await.unwrap().unwrap();
+            assert_eq!(node.peers().len(), nodes.len(), "it is not ready before it has met them");
+            nodes.push(node);
+            sleep(LONG * 3).await;
+        }
+        until_all_are_reached(&hosts, &nodes).await;
+        assert!(store.sessions.lock().values().copied().all(is_shared));
+        for node in nodes {
+            node.close().await;
+        }
     }
-    until_all_are_reached(&hosts, &nodes).await;
-    assert!(store.sessions.lock().values().copied().all(is_shared));
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,7 +267,7 @@ async fn a_node_is_not_ready_while_the_store_lists_another_at_its_address() {
 async fn of_two_nodes_that_advertise_wrong_addresses_the_later_stays_unready() {
     for wrong in ["127.0.1.1:0", "172.17.0.2:0"] {
         let hosts = [1, 2].map(Host::new);
-        let first = hosts[0].node().advertise(wrong).start().await.unwrap();
+        let first = hosts[0].node().wait_for_cluster(false).advertise(wrong).start().await.unwrap();
         first.wait_ready().await.unwrap();
         *hosts[1].seeds.lock() = vec![hosts[0].address_of(&first)];
         let second = hosts[1].node().advertise(wrong).start().await.unwrap();

@@ -135,7 +135,7 @@ impl Studio {
     /// A node whose only peer has left, and that waits for a successor when it drains.
     async fn last(&self, budget: Duration) -> Node {
         let seed = self.node("seed", None).await;
-        let a = self.builder("a", Some(&seed)).drain_budget(budget).wait_for_successor(true);
+        let a = self.builder("a", Some(&seed)).drain_budget(budget);
         let a = ready(a).await;
         seed.leave().await.unwrap();
         a
@@ -156,8 +156,13 @@ fn drain(node: &Node) -> tokio::task::JoinHandle<DrainReport> {
     let node = node.clone();
     tokio::spawn(async move {
         node.drain().await;
-        node.leave().await.unwrap();
-        node.drain().await
+        let left = node.leave().await;
+        let report = node.drain().await;
+        match left {
+            Ok(()) => assert!(report.is_clean(), "{report:?}"),
+            left => assert!(matches!(left, Err(LeaveError::Lost(_))) && !report.is_clean()),
+        }
+        report
     })
 }
 

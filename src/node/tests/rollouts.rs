@@ -17,7 +17,7 @@ const BUDGET: Duration = Duration::from_secs(20);
 fn strict(id: &str, seeds: Seeds) -> NodeBuilder {
     log();
     let node = builder(id, seeds, Arc::new(AtomicBool::new(true)));
-    node.wait_for_cluster(true).wait_for_successor(true).drain_budget(BUDGET)
+    node.drain_budget(BUDGET)
 }
 
 fn pod(id: &str, dns: &Names) -> NodeBuilder {
@@ -235,7 +235,10 @@ async fn last_node_waits_its_whole_budget_and_names_the_lost_tasks() {
     let node = joined(pod("a", &dns), &dns).await;
     node.run::<Count>("import/7", ENDLESS).await.unwrap();
     assert!(node.drain().await.elapsed >= BUDGET);
-    node.leave().await.unwrap();
+    let error = node.leave().await.unwrap_err();
+    assert_eq!(error, LeaveError::Lost(vec![Name::new("import/7").unwrap()]));
+    assert!(error.to_string().contains("import/7"), "{error}");
+    assert_eq!(node.leave().await, Err(error), "a second call");
     assert_eq!(node.drain().await.code(), 75);
     let log = fs::read_to_string(file.path()).unwrap();
     let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).collect();

@@ -68,7 +68,7 @@ fn named(id: &str, names: &Names) -> NodeBuilder {
     builder(id, seeds, may_end).network(Arc::new(names.clone()))
 }
 
-/// Not before `alone_after`: others may have been there first.
+/// Without `wait_for_cluster`, and not before `alone_after`: others may have been there first.
 async fn assert_comes_up_alone(node: &Node, begun: Instant) {
     timeout(SOON, node.wait_ready()).await.unwrap().unwrap();
     let after = begun.elapsed();
@@ -82,7 +82,7 @@ async fn the_first_node_of_a_name_that_stands_for_nothing_comes_up_alone_and_is_
     log();
     let names = Names::default();
     let begun = Instant::now();
-    let first = named("a", &names).start().await.unwrap();
+    let first = named("a", &names).wait_for_cluster(false).start().await.unwrap();
     let mut events = first.events();
     let told = async {
         while let Some(event) = events.next().await {
@@ -119,7 +119,7 @@ async fn the_first_node_of_a_name_that_stands_for_it_alone_comes_up_alone() {
     };
     names.stand_for(&[address]);
     let begun = Instant::now();
-    let first = named("a", &names).listen(address).start().await.unwrap();
+    let first = named("a", &names).wait_for_cluster(false).listen(address).start().await.unwrap();
     assert_comes_up_alone(&first, begun).await;
     first.leave().await.unwrap();
 }

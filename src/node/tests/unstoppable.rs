@@ -110,6 +110,21 @@ async fn a_node_cannot_leave_while_something_unstoppable_runs_on_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_node_reports_the_loss_of_a_task_that_stopped_after_the_drain() {
+    let ((a, gate), (b, _other)) = pair().await;
+    timeout(SOON, b.leave()).await.unwrap().unwrap();
+    let deaf = vec![Name::new("deaf").unwrap()];
+    let mut left = timeout(SOON, a.leave()).await.unwrap();
+    assert_eq!(left, Err(LeaveError::Unstoppable(deaf.clone())));
+    gate.send(()).unwrap();
+    let begun = Instant::now();
+    while matches!(left, Err(LeaveError::Unstoppable(_))) && begun.elapsed() < SOON {
+        left = timeout(SOON, a.leave()).await.unwrap();
+    }
+    assert_eq!(left, Err(LeaveError::Lost(deaf)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_left_still_gives_the_report_of_its_drain() {
     let (node, _gate) = start_blocking("a", None).await;
     timeout(SOON, node.leave()).await.unwrap().unwrap();

@@ -250,7 +250,7 @@ async fn the_last_node_abandons_what_only_it_has() {
     assert_eq!(report.abandoned.len(), 1, "{report:?}");
     assert_eq!(report.code(), 75);
     assert!(!node.is_ready());
-    node.leave().await.unwrap();
+    assert_eq!(node.leave().await, Err(LeaveError::Lost(report.abandoned)));
 }
 
 /// Load balancers go on sending for that long.
@@ -446,7 +446,7 @@ async fn a_node_whose_peers_have_died_does_not_report_their_copies() {
     .await;
     let report = timeout(SOON, a.drain()).await.unwrap();
     assert_eq!((report.abandoned.len(), report.code()), (4, 75), "{report:?}");
-    timeout(SOON, a.leave()).await.unwrap().unwrap();
+    assert_eq!(timeout(SOON, a.leave()).await.unwrap(), Err(LeaveError::Lost(report.abandoned)));
 }
 
 /// Whoever kept a copy answers for the node that is no more, at the first call.

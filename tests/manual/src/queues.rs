@@ -30,7 +30,7 @@ async fn schedule<Report: Task<Args = String>>(report: Report) -> Result<()> {
     let nightly = Times::new("30 2 * * *", "Europe/Berlin", Missed::Once)?;
     let schedules = Schedules::default();
     let schedules = schedules.add::<Report>("report", nightly, |time| time.date().to_string())?;
-    let node = Node::builder("shop").task(report).task(schedules.clone()).start().await?;
+    let node = Node::from_env("shop").task(report).task(schedules.clone()).start().await?;
     schedules.start(&node).await?; // on every node
     // ANCHOR_END: schedule
     Ok(())

@@ -45,6 +45,15 @@ fn a_lone_node_that_loses_a_task_exits_with_75() {
 }
 
 #[test]
+fn a_node_whose_disk_would_vanish_names_the_three_choices() {
+    let mut node = Process::sheep(&[("HANDOVER_IN_MEMORY", ""), ("DYNO", "web.1")]);
+    assert_eq!(node.exit_code(), 1);
+    for word in ["Heroku", "HANDOVER_DATABASE_URL", "HANDOVER_DATA_DIR", "HANDOVER_IN_MEMORY=1"] {
+        assert!(node.output().contains(word), "{word}: {}", node.output());
+    }
+}
+
+#[test]
 fn a_task_moves_to_a_node_whose_secret_has_a_newline() {
     let cluster = ("HANDOVER_CLUSTER", &*observer::cluster_name());
     let key = ("HANDOVER_KEY", "sixteen bytes or more");

@@ -48,12 +48,13 @@ impl Process {
         Self::spawn(&mut Command::new(SHEEP), variables)
     }
 
-    /// Starts the process with a cluster and ports of its own, and with no other variable.
+    /// Starts the process in memory, with a cluster and ports of its own, and with no other variable.
     pub(crate) fn spawn(command: &mut Command, variables: &[(&str, &str)]) -> Self {
         let output = NamedTempFile::new().unwrap();
         let file = || output.as_file().try_clone().unwrap();
         command.env_clear().env("HANDOVER_CLUSTER", observer::cluster_name());
         command.env("HANDOVER_HTTP", "127.0.0.1:0").env("HANDOVER_CONSOLE", "127.0.0.1:0");
+        command.env("HANDOVER_IN_MEMORY", "1");
         command.envs(variables.iter().copied()).stdout(file()).stderr(file());
         Self { child: Guard::spawn(command).unwrap(), output }
     }

@@ -168,7 +168,7 @@ async fn builder(cluster: &str, id: &str, url: Option<&str>) -> NodeBuilder {
     let node = Node::builder(cluster).node_id(id).revision("1").timing(timing);
     match url {
         Some(url) => node.store(Postgres::connect(url).await.unwrap()),
-        None => node,
+        None => node.in_memory(),
     }
 }
 

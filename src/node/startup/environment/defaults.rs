@@ -25,7 +25,7 @@ impl Settings {
                            to `NodeBuilder::store`";
             return Err(invalid(DATABASE_URL, problem));
         }
-        let origins = Origins::new(&environment, self);
+        let mut origins = Origins::new(&environment, self);
         // `check` reports a bad address of the builder.
         let Ok(listen) = self.listen.parse::<SocketAddr>() else { return Ok(origins) };
         if !self.has_own_seeds {
@@ -46,9 +46,15 @@ impl Settings {
             if !self.has_own_accept_delay {
                 self.accept_delay = Duration::ZERO;
             }
+            if self.lacks_storage() {
+                let directory = environment.local_disk.directory(&self.cluster);
+                self.data_dir =
+                    Some(directory.map_err(|why| StartError::NoStorage { why: Some(why) })?);
+                origins.has_default_directory = true;
+            }
         }
-        if self.node_id.is_none() && listen.ip().is_loopback() {
-            self.node_id = self.loopback_id(listen);
+        if listen.ip().is_loopback() {
+            self.default_id = self.loopback_id(listen);
         }
         Ok(origins)
     }
@@ -86,7 +92,8 @@ impl Settings {
     /// Tells the nodes of one machine apart. None leaves the host name.
     fn loopback_id(&self, listen: SocketAddr) -> Option<String> {
         let suffix = match listen.port() {
-            // A data directory and the lock of a single process need the same id after a restart.
+            // The lock of a single process needs the same id after a restart, as does a data directory after a
+            // rollback to 0.5.0.
             0 if self.is_single_process || self.data_dir.is_some() => return None,
             0 => format!("-{:06x}", rand::random::<u32>() >> 8),
             port if listen.ip() == Ipv4Addr::LOCALHOST => format!("-{port}"),

@@ -48,12 +48,10 @@ pub fn check_before_connecting(builder: &mut NodeBuilder) -> Result<(), StartErr
         return Err(error);
     }
     let environment = Environment {
-        error: None,
-        database_url: None,
         seeds: environment.seeds.clone(),
         listen: environment.listen.clone(),
         advertise: environment.advertise.clone(),
-        data_dir: None,
+        ..Environment::default()
     };
     let rehearsal = Settings {
         environment: Some(Box::new(environment)),

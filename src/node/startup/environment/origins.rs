@@ -1,6 +1,7 @@
 //! Names the variable behind an error that appears only when its value is used.
 
 use super::{ADVERTISE, DATA_DIR, DATABASE_URL, Environment, KEY, LISTEN, NODE_ID, SEEDS, VOTERS};
+use crate::checkpoint::directory::DirectoryError;
 use crate::node::shared::error::StartError;
 use crate::node::startup::settings::Settings;
 use crate::rules::mode::Mode;
@@ -14,6 +15,8 @@ pub(crate) struct Origins {
     seeds: bool,
     data_dir: bool,
     database: bool,
+    /// The node has chosen its data directory itself.
+    pub(crate) has_default_directory: bool,
 }
 
 impl Origins {
@@ -25,10 +28,19 @@ impl Origins {
             seeds: !settings.has_own_seeds,
             data_dir: environment.data_dir == settings.data_dir,
             database: environment.database_url.is_some(),
+            has_default_directory: false,
         }
     }
 
     pub(crate) fn blame(self, error: StartError) -> StartError {
+        if self.has_default_directory
+            && let StartError::DataDirectory(
+                DirectoryError::Locked { .. } | DirectoryError::Unusable { .. },
+            )
+            | StartError::PausedClock = error
+        {
+            return StartError::NoStorage { why: Some(error.to_string()) };
+        }
         match self.unusable(&error).or_else(|| missing(&error).filter(|_| self.is_from_env)) {
             Some((name, problem)) => {
                 StartError::Variable { name, problem, cause: Some(Box::new(error)) }
@@ -42,7 +54,9 @@ impl Origins {
             StartError::AddressInUse(_) | StartError::CannotListen { .. } if self.listen => LISTEN,
             StartError::UnreachableAdvertised { .. } if self.advertise => ADVERTISE,
             StartError::InvalidSeed { .. } if self.seeds => SEEDS,
-            StartError::DataDirectory(_) | StartError::Checkpoints { .. } if self.data_dir => {
+            StartError::DataDirectory(_) | StartError::Checkpoints { .. }
+                if self.data_dir && !self.has_default_directory =>
+            {
                 DATA_DIR
             }
             StartError::Store(_) if self.database => DATABASE_URL,

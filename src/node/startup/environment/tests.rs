@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod storage;
+
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
@@ -202,7 +204,7 @@ fn later_calls_override_the_variables() {
 fn a_bad_value_names_its_variable() {
     let long = "x".repeat(300);
     let durations = ["-1", "s", "1e3", "nan", "1m30", "1,5", "1.2.3s", "25h", "5 days", "2 5"];
-    let bad: [(&str, &[&str]); 13] = [
+    let bad: [(&str, &[&str]); 14] = [
         ("HANDOVER_CLUSTER", &[&long]),
         (NODE_ID, &[&long, "a\nb"]),
         ("HANDOVER_ZONE", &[&long]),
@@ -213,6 +215,7 @@ fn a_bad_value_names_its_variable() {
         (KEY, &["short", "short           \n"]),
         (SECOND_KEY, &["short"]),
         ("HANDOVER_MODE", &["unknown"]),
+        (IN_MEMORY, &["2", "maybe"]),
         (VOTERS, &[&long, "a;b", "[a,b]"]),
         ("HANDOVER_DRAIN_BUDGET", &durations),
         ("HANDOVER_CALL_TIMEOUT", &["0"]),

@@ -183,6 +183,14 @@ pub(super) fn path(text: &str) -> Result<PathBuf, &'static str> {
     path.ok_or("write the whole path instead of `~`")
 }
 
+pub(super) fn switch(text: &str) -> Result<bool, &'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "true" | "yes" | "on" => Ok(true),
+        "0" | "false" | "no" | "off" => Ok(false),
+        _ => Err("write 1 or 0"),
+    }
+}
+
 pub(super) fn mode(text: &str) -> Result<Mode, &'static str> {
     let modes = [Mode::Available, Mode::Lonely, Mode::Quorum, Mode::External];
     let mode = modes.into_iter().find(|mode| text.eq_ignore_ascii_case(&mode.to_string()));

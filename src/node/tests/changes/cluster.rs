@@ -73,7 +73,7 @@ impl Cluster {
     /// Starts a node, which need not become ready.
     pub(super) async fn launch(&mut self, id: &str, setup: &Setup) {
         let node = simulated(Node::builder(cluster_name())).node_id(id).revision("r1");
-        let mut node = node.seeds(seeds_of(self.nodes.last())).task(Asked);
+        let mut node = node.seeds(seeds_of(self.nodes.last())).in_memory().task(Asked);
         if setup.has_kind {
             node = node.task(Order(self.workload.effects.clone()));
         }
@@ -105,7 +105,10 @@ impl Cluster {
             let report = node.drain().await;
             // A peer that leaves at the same time may miss the goodbye.
             let left = node.leave().await;
-            assert!(matches!(left, Ok(()) | Err(LeaveError::Unheard { .. })), "{left:?}");
+            match node.drain().await.abandoned {
+                lost if !lost.is_empty() => assert_eq!(left, Err(LeaveError::Lost(lost))),
+                _ => assert!(matches!(left, Ok(()) | Err(LeaveError::Unheard { .. })), "{left:?}"),
+            }
             report
         };
         join_all(leaving.into_iter().map(stop)).await
