@@ -118,6 +118,46 @@ pub(crate) fn try_decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     read_checked(bytes)
 }
 
+/// What a decoding has left unread.
+pub(crate) struct Skipped {
+    /// The addresses, within the bytes, of the names of unknown fields.
+    pub(crate) keys: Vec<usize>,
+    /// serde has [buffered] values, in which it skips fields unseen.
+    pub(crate) has_buffers: bool,
+}
+
+/// Like [`try_decode`], and says what the type has skipped.
+pub(crate) fn decode_watched<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Skipped)> {
+    check(bytes).ok()?;
+    let trail = Trail::watching();
+    let value = read_along(bytes, &trail)?;
+    let has_buffers = trail.buffers.count.get() > 0;
+    Some((value, Skipped { keys: trail.skipped?.into_inner(), has_buffers }))
+}
+
+/// What a type expects at some place in a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Struct,
+    Map,
+    Other,
+}
+
+/// What a type expects where a map in a well-formed value was replaced by `true`. Only serde's
+/// message tells that also inside its buffers.
+pub(crate) fn shape_refusing_true<T: DeserializeOwned>(bytes: &[u8]) -> Shape {
+    let trail = Trail::converting();
+    let error = T::deserialize(Recorder(&trail).follow(&mut deserializer(bytes))).err();
+    let message = error.map(|error| error.to_string()).unwrap_or_default();
+    match message.split_once("boolean `true`, expected ").map(|(_, expected)| expected) {
+        Some("a map") => Shape::Map,
+        Some(it) if it.starts_with("struct ") && !it.starts_with("struct variant ") => {
+            Shape::Struct
+        }
+        _ => Shape::Other,
+    }
+}
+
 /// Finds where a well-formed value does not fit a type.
 pub(crate) fn mismatch<T: DeserializeOwned>(bytes: &[u8]) -> Mismatch {
     Mismatch::find::<T>(&mut deserializer(bytes), Some(Plan::default()))
@@ -125,9 +165,13 @@ pub(crate) fn mismatch<T: DeserializeOwned>(bytes: &[u8]) -> Mismatch {
 
 /// Decodes a well-formed value, and once more if serde's [buffers](buffered) need conversions.
 fn read_checked<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    read_along(bytes, &Trail::default())
+}
+
+/// Like [`read_checked`]. The first decoding leaves its `trail`.
+fn read_along<T: DeserializeOwned>(bytes: &[u8], trail: &Trail) -> Option<T> {
     let read = |trail: &Trail| T::deserialize(Recorder(trail).follow(&mut deserializer(bytes)));
-    let trail = Trail::default();
-    let plain = read(&trail).ok();
+    let plain = read(trail).ok();
     if trail.buffers.count.get() == 0 {
         return plain;
     }

@@ -139,9 +139,9 @@ impl Task for Room {
             Call::Say(line) => {
                 lines.push(line.clone());
                 cx.emit(line)?;
-                request.answer_when_saved(lines.len());
+                request.answer(lines.len());
             }
-            Call::Read => request.answer_when_saved((lines.clone(), cx.event_position())),
+            Call::Read => request.answer((lines.clone(), cx.event_position())),
         }
         Ok(Step::More)
     }

@@ -45,7 +45,7 @@ impl Task for Room {
         if let Some(request) = cx.receive::<String>().await {
             lines.push(request.message.clone());
             cx.emit(&request.message)?;
-            request.answer_when_saved(lines.len());
+            request.answer(lines.len());
         }
         Ok(Step::More)
     }

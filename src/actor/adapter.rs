@@ -11,7 +11,7 @@ use super::context::time_of;
 use super::lifetime::repeatable_until;
 use super::messages::{self, Incoming};
 use super::outbox::Courier;
-use super::stored::{Agenda, Last, Stored};
+use super::stored::{Agenda, Last, Stored, last_state};
 use super::suspects::{CRASHED, Suspects};
 use super::transaction::{MAX_LAST, alarm_id};
 use super::{Actor, reads};
@@ -21,6 +21,7 @@ use crate::mutex::Mutex;
 use crate::post::{Receipts, Request, Undelivered, Until};
 use crate::rules::mode::Mode;
 use crate::task::erased::{self, ActorSettings, Erased};
+use crate::task::survey::Survey;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
 /// The interval at which an actor looks whether the nodes that delay its deletion have gone.
@@ -314,7 +315,15 @@ impl<A: Actor> Task for Adapter<A> {
         let state_len = |stored: &[u8]| Agenda::split(stored).map_or(0, |(_, state)| state.len());
         let dead_letters_note = |stored: &[u8]| Agenda::split(stored).ok()?.0.dead_letters_note();
         let expires = adapter.0.delete_after().is_some();
-        erased::actor(adapter, ActorSettings { state_len, dead_letters_note, expires })
+        let settings = ActorSettings {
+            state_len,
+            dead_letters_note,
+            is_closed: |stored| Agenda::split(stored).is_ok_and(|(agenda, _)| agenda.is_closed),
+            last_state: |output| Some(last_state(output)?.0),
+            survey: Survey::of::<A::State>,
+            expires,
+        };
+        erased::actor(adapter, settings)
     }
 
     fn retention(&self) -> Option<Duration> {

@@ -234,7 +234,7 @@ pub trait Handler<M: Message>: Actor {
     ///
     /// A refusal inside the answer is no error, so it keeps the handler's changes. The state, the
     /// alarm, the starts and the messages are as safe as a
-    /// [saved answer](crate::names::Request::answer_when_saved).
+    /// [saved answer](crate::names::Request::answer).
     ///
     /// # Errors
     /// Any error or panic rolls back this message alone, and its caller gets

@@ -31,11 +31,23 @@ pub(super) struct Trail {
     /// No step has begun since serde last filled a buffer.
     follows_buffer: Cell<bool>,
     pub(super) buffers: Buffers,
+    /// The address of the last name of a field or a variant. Only compared, and never read.
+    last_text: Cell<Option<usize>>,
+    /// If they are wanted: the addresses of the keys whose values the type has skipped.
+    pub(super) skipped: Option<RefCell<Vec<usize>>>,
 }
 
 impl Trail {
     pub(super) fn recording(plan: Option<Plan>) -> Self {
         Self { is_recording: true, buffers: Buffers::new(plan), ..Self::default() }
+    }
+
+    pub(super) fn watching() -> Self {
+        Self { skipped: Some(RefCell::default()), ..Self::default() }
+    }
+
+    fn note_skipped(&self) {
+        self.skipped.iter().for_each(|keys| keys.borrow_mut().extend(self.last_text.take()));
     }
 
     /// Makes only the conversions that need no field's name.
@@ -159,7 +171,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
     type Error = D::Error;
 
     deserialize! {
-        deserialize_ignored_any() deserialize_bool() deserialize_char()
+        deserialize_bool() deserialize_char()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_f32() deserialize_f64() deserialize_str() deserialize_string()
@@ -190,6 +202,12 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Followed<'_, D> {
     }
 
     #[inline]
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.trail.0.note_skipped();
+        self.inner.deserialize_ignored_any(visitor)
+    }
+
+    #[inline]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         self.inner.deserialize_identifier(Followed { is_name: true, ..self.trail.follow(visitor) })
     }
@@ -214,6 +232,7 @@ macro_rules! visit_text {
         fn $method<E: Error>(self, text: $type) -> Result<V::Value, E> {
             if self.is_name {
                 self.trail.set_name(Some(&text));
+                self.trail.0.last_text.set(Some(text.as_ptr().addr()));
             }
             self.inner.$method(text)
         }

@@ -138,6 +138,24 @@ fn stored<T: Storable>(result: Result<T>) -> Result<(bytes::Bytes, T)> {
     result.and_then(|value| Ok((encode(&value)?, value)))
 }
 
+/// Encodes the results by item. The `earlier` ones keep their stored bytes, which may have another build's fields.
+fn encode_results<T: Storable>(
+    values: &BTreeMap<String, T>,
+    earlier: &BTreeMap<&str, bytes::Bytes>,
+) -> Result<bytes::Bytes> {
+    if earlier.is_empty() {
+        return encode(values);
+    }
+    let mut map = Vec::new();
+    // Writing to a vector cannot fail.
+    let _ = rmp::encode::write_map_len(&mut map, values.len() as u32);
+    for (id, value) in values {
+        map.extend(encode(id)?);
+        map.extend(earlier.get(id.as_str()).cloned().map_or_else(|| encode(value), Ok)?);
+    }
+    Ok(map.into())
+}
+
 impl Engine {
     async fn all<T: Storable>(
         self: &Arc<Self>,
@@ -154,15 +172,17 @@ impl Engine {
             Found::Open(stage) => stage.is_none(),
         };
         let (mut values, mut open, mut paths) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        let mut earlier = BTreeMap::new();
         for (index, (id, work)) in ids.iter().zip(work).enumerate() {
             let path = item_path(&options.path, id);
             let stage = self.checked(|state| match paths.insert(path.clone()) {
                 true => state.journal.ask(&path, EntryKind::Step),
                 false => Err(Misfit::RepeatedItem(path.clone())),
             });
-            if let Some(Stage::Done(value)) = stage.await {
-                let value = self.decode(&path, &value).await;
+            if let Some(Stage::Done(stored)) = stage.await {
+                let value = self.decode(&path, &stored).await;
                 values.insert(id.clone(), value);
+                earlier.insert(id.as_str(), stored);
             } else {
                 let names = (path, item_path(&options.label, id));
                 open.push(Item::new(index, names, (EntryKind::Step, work), &options));
@@ -182,7 +202,7 @@ impl Engine {
             };
             values.insert(ids[index].clone(), value);
         }
-        self.finish(&options, encode(&values)).await;
+        self.finish(&options, encode_results(&values, &earlier)).await;
         Ok(self.in_order(&options, &ids, values).await)
     }
 

@@ -18,7 +18,8 @@ use crate::error::{Error, Result};
 use crate::mutex::Mutex;
 use crate::rules::limits;
 use crate::task::codec::{Limits, Value};
-use crate::task::{Cx, Retry, dropped, erased};
+use crate::task::dropped::{self, Loss};
+use crate::task::{Cx, Retry, erased};
 
 /// The longest stored error message, in bytes.
 pub(super) const MAX_MESSAGE: usize = 4096;
@@ -435,6 +436,20 @@ impl Engine {
             value.map_err(unreadable)
         })
         .await
+    }
+
+    /// Call it before a stored value is replaced by its successor. A build that cannot carry a part of the value does
+    /// not fit.
+    pub(super) async fn check_replacing(&self, path: &str, loss: Option<Loss>) {
+        let Some(loss) = loss else { return };
+        self.checked(|state| {
+            let was_accepted = state.journal.get(path).is_some_and(|it| it.may_lose_fields);
+            match was_accepted || state.cx.shared().accepts_loss {
+                true => Ok(()),
+                false => Err(Misfit::Unreadable(path.to_owned(), loss.told(Value::Args))),
+            }
+        })
+        .await;
     }
 }
 

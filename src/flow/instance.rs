@@ -19,11 +19,11 @@ use crate::error::{Error, Result};
 use crate::rules::record::Versions;
 use crate::rules::undo::UndoStage;
 use crate::task::codec::{self, Limits, Value};
-use crate::task::erased::{
-    AnyKind, Instance, KindSettings, Unreadable, Writing, decode, encode, loss_of,
-};
+use crate::task::dropped::{Loss, loss};
+use crate::task::erased::{AnyKind, Instance, KindSettings, Unreadable, Writing, decode, encode};
 use crate::task::probe::Probed;
 use crate::task::protection::checked_limit;
+use crate::task::survey::Survey;
 use crate::task::undo::{UndoCause, UndoState};
 use crate::task::{Cx, Step};
 
@@ -84,9 +84,13 @@ impl<F: Flow> AnyKind for FlowKind<F> {
         }))
     }
 
-    /// Results are checked when the function asks for them, because only then is their type known.
-    fn loses(&self, args: &[u8], _: Option<&Bytes>, limits: &Limits) -> Option<String> {
-        loss_of::<F::Args, ()>(args, None, limits)
+    fn loses(&self, args: &[u8], limits: &Limits) -> Option<Loss> {
+        loss::<F::Args>(args, Value::Args, limits)
+    }
+
+    /// Values are checked when the function asks for them, because only then is their type known.
+    fn survey(&self, _: &[u8], _: bool) -> Survey {
+        Survey::default()
     }
 
     fn forgets(&self, _: &Bytes, _: &Limits) -> Vec<String> {

@@ -10,6 +10,7 @@ use super::hash_order::changes_other_members;
 use super::journal::{EntryKind, Misfit, Stage, join};
 use super::{FlowCx, Storable};
 use crate::error::Result;
+use crate::task::survey::Survey;
 
 /// How often a round is replayed to find out whether it depends on a hash order.
 const ORDER_CHECKS: usize = 8;
@@ -31,6 +32,8 @@ struct Rounds {
     path: String,
     inner: FlowCx,
     present: Option<Round>,
+    /// What this build does not know of the stored value.
+    unknown: Survey,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +76,7 @@ impl FlowCx {
             (join(&self.prefix, name.as_ref()), Self::new(Arc::clone(&self.engine)));
         Repeat {
             prefix: &self.prefix,
-            rounds: Rounds { path, inner, present: None },
+            rounds: Rounds { path, inner, present: None, unknown: Survey::default() },
             value: initial,
         }
     }
@@ -168,11 +171,15 @@ impl Rounds {
         });
         let (number, encoded, resumed_at) = if let Some(Stage::Round(number, it)) = stored.await {
             *value = engine.decode(path, &it).await;
+            self.unknown = Survey::of::<V>(&it, false);
             (number, it, Some(engine.lock().begun_calls))
         } else {
             let number = last.map_or(1, |it| it.number.saturating_add(1));
             crate::codec::spot_check(value);
+            // Only now, because a loop that has ended is replayed without a loss.
+            engine.check_replacing(path, self.unknown.loss.take()).await;
             let encoded = engine.or_raise(encode(value)).await;
+            let encoded = self.unknown.carried.add_to(encoded);
             engine.checked(|state| self.store(state, number, encoded.clone())).await;
             (number, encoded, None)
         };

@@ -18,9 +18,12 @@ use super::journal::{EntryKind, Stage, UNDO};
 use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
+use crate::mutex::Mutex;
 use crate::node::Transaction;
 use crate::post::AttemptId;
+use crate::task::carried::Carried;
 use crate::task::rate_waits::RateWaits;
+use crate::task::survey::Survey;
 use crate::task::timeouts::STEP;
 use crate::task::{Cx, Retry};
 
@@ -31,6 +34,8 @@ pub struct StepCx {
     engine: Arc<Engine>,
     pub(super) path: String,
     resumed: Option<Bytes>,
+    /// The fields of that partial result which this build does not know.
+    carried: Mutex<Carried>,
     /// Cancelled to end the attempt, because the flow moves.
     moves: CancellationToken,
     asks: Arc<Transaction>,
@@ -95,7 +100,11 @@ impl StepCx {
     /// Returns the partial result that an earlier attempt has [saved](StepCx::checkpoint), on any
     /// node. If the result does not fit `P`, the flow waits for a build that fits.
     pub async fn resumed<P: Storable>(&self) -> Option<P> {
-        Some(self.engine.decode(&self.path, self.resumed.as_ref()?).await)
+        let stored = self.resumed.as_ref()?;
+        let Survey { carried, loss } = Survey::of::<P>(stored, false);
+        self.engine.check_replacing(&self.path, loss).await;
+        *self.carried.lock() = carried;
+        Some(self.engine.decode(&self.path, stored).await)
     }
 
     /// Saves a partial result, from which the step continues after a move, a crash or an error.
@@ -127,7 +136,7 @@ impl StepCx {
         partial: &P,
     ) -> impl Future<Output = ()> + Send + use<'_, P> {
         crate::codec::spot_check(partial);
-        let partial = encode(partial);
+        let partial = encode(partial).map(|it| self.carried.lock().add_to(it));
         async move {
             let partial = self.engine.or_raise(partial).await;
             let (is_new, has_siblings) = {
@@ -236,6 +245,7 @@ impl Engine {
             engine: Arc::clone(self),
             path: path.to_owned(),
             resumed,
+            carried: Mutex::default(),
             moves: moves.clone(),
             asks: Arc::clone(&asks),
         };

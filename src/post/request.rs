@@ -43,16 +43,6 @@ impl<M> Request<M> {
         Self { message, debt: Some(Debt { desk, caller: Some(caller) }) }
     }
 
-    /// Sends an answer to the caller at once. Does nothing if no caller is waiting for an answer.
-    ///
-    /// A crash can still undo what the answer reports. [`Request::answer_when_saved`] prevents that.
-    ///
-    /// An outdated copy of the task gives such answers until it stops. So use `answer_when_saved`
-    /// also for a read that must be current.
-    pub fn answer<R: Message>(self, answer: R) {
-        self.settle(answer, Release::AtOnce);
-    }
-
     /// Sends an answer once the state at the end of this step is saved, as after
     /// [`Cx::checkpoint_now`](crate::Cx::checkpoint_now): a replica has it, or in
     /// [`Mode::External`](crate::Mode::External) the store. A node without any peer has no replica
@@ -62,12 +52,26 @@ impl<M> Request<M> {
     /// share commits. In a [`Run`](crate::Run), call it before the `checkpoint` that has the change.
     /// In a run's last step, the answer leaves when the end is recorded.
     ///
+    /// So the step must end: [`Cx::receive`](crate::Cx::receive) returns `None` to ask for that. An
+    /// answer between two steps waits for the end of the next one. If answers wait for a step for
+    /// 5 s, the node logs a warning.
+    ///
     /// If the step fails, the caller gets [`MailError::Ended`](crate::errors::MailError::Ended).
     ///
     /// A partition can lose a saved answer, depending on the mode. See "What a saved answer means"
     /// in `docs/reference/guarantees.md`.
-    pub fn answer_when_saved<R: Message>(self, answer: R) {
+    pub fn answer<R: Message>(self, answer: R) {
         self.settle(answer, Release::WhenSaved);
+    }
+
+    /// Sends an answer at once, also in the middle of a long step. Does nothing if no caller is
+    /// waiting for an answer.
+    ///
+    /// A crash can undo what the answer reports, and an outdated copy of the task gives such answers
+    /// until it stops. So use it for a view that may be taken back, and [`Request::answer`] for a
+    /// change, or for a read that must be current.
+    pub fn answer_unsaved<R: Message>(self, answer: R) {
+        self.settle(answer, Release::AtOnce);
     }
 
     /// Separates the message from the means to answer it.
@@ -80,7 +84,7 @@ impl<M> Request<M> {
         self.debt.as_ref()?.caller.as_ref()?.key()
     }
 
-    /// Like [`Request::answer_when_saved`], for an encoded answer.
+    /// Like [`Request::answer`], for an encoded answer.
     pub(crate) fn answer_encoded(self, answer: Bytes) {
         if let Some(mut debt) = self.debt {
             debt.settle(Some((Body::Encoded(answer), Release::WhenSaved)));

@@ -1,8 +1,8 @@
-//! Whether a build would silently lose a part of what another one wrote: it reads the value, drops fields of it, and fills
-//! others with defaults, as after a rename; or it reads a value that it does not know as something else.
+//! Whether a build would misread what another one wrote: it drops fields and fills others with defaults, as after a
+//! rename; or it reads a value that it does not know as something else.
 //!
-//! The value is read and written again, and the keys of both encodings are compared by where they stand. A field that
-//! was merely added, or merely removed, is no loss.
+//! The value is read and written again, and the keys of both encodings are compared by where they stand. That is all for
+//! args and a flow's results, which stay as they are stored. A state is overwritten, and so gets a [survey](super::survey).
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -23,11 +23,17 @@ const MOST: usize = 32;
 /// Two texts that no number, list, struct or enum reads. Their lengths differ: one differs from the value that it replaces.
 pub(super) const FOREIGN: [&[u8]; 2] = [b"\xa9handover?", b"\xaahandover??"];
 
+/// Begins the key of a carried field. It is MessagePack's longest form of a text, which every release reads, and
+/// which no encoder chooses for a name. This is a stored format.
+pub(super) const CARRIED_KEY: u8 = 0xdb;
+
 /// The parts that would be lost.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
     /// By the names of fields.
     Fields { dropped: Vec<String>, filled: Vec<String> },
+    /// The names of unknown fields that cannot be carried.
+    Unknown(Vec<String>),
     /// The paths of the fields whose values would be replaced.
     Values(Vec<String>),
 }
@@ -44,6 +50,16 @@ impl Loss {
                 let (dropped, filled) = (listed(dropped), listed(filled));
                 format!(
                     "this build would drop {dropped} and reset {filled} to the default, as after a rename: run a build that knows {dropped}, or make {filled} read the old data {read}; `resume` continues without that data"
+                )
+            }
+            Self::Unknown(fields) => {
+                let fields = listed(fields);
+                let remove = match what {
+                    Value::State => ", or raise STATE_VERSION to remove it",
+                    _ => "",
+                };
+                format!(
+                    "this build would drop {fields}, because it cannot keep an unknown field inside a list, a map or an enum: run a build that knows {fields}{remove}; `resume` continues without that data"
                 )
             }
             Self::Values(values) => format!(
@@ -81,18 +97,38 @@ pub(crate) fn loss<V: Serialize + DeserializeOwned>(
     if *read == *stored {
         return None;
     }
-    lost_fields(stored, &read, again).or_else(|| {
-        let path = |refused: &[u8]| match mismatch::<V>(refused).path {
-            path if path.is_empty() => "the enum".to_owned(),
-            path => format!("`{path}`"),
-        };
-        let values = replaced(stored, &read, |other| Some(again(other)?.len()), path);
-        (!values.is_empty()).then_some(Loss::Values(values))
-    })
+    let lost = renamed(stored, &read, again).and_then(|Rename { dropped, filled }| {
+        let dropped = Vec::from_iter(dropped.into_iter().filter(|it| !it.blank).map(|it| it.key));
+        (!dropped.is_empty()).then_some(Loss::Fields { dropped, filled })
+    });
+    lost.or_else(|| replaced_values::<V>(stored, &read, again))
 }
 
-/// The fields that are dropped while others are filled with defaults.
-fn lost_fields(stored: &[u8], read: &[u8], again: impl Fn(&[u8]) -> Option<Bytes>) -> Option<Loss> {
+/// The values that a `V` takes for others. `again` reads and writes a value, and has made `read` of the stored one.
+pub(super) fn replaced_values<V: DeserializeOwned>(
+    stored: &[u8],
+    read: &[u8],
+    again: impl Fn(&[u8]) -> Option<Bytes>,
+) -> Option<Loss> {
+    let path = |refused: &[u8]| match mismatch::<V>(refused).path {
+        path if path.is_empty() => "the enum".to_owned(),
+        path => format!("`{path}`"),
+    };
+    let values = replaced(stored, read, |other| Some(again(other)?.len()), path);
+    (!values.is_empty()).then_some(Loss::Values(values))
+}
+
+/// Fields that are dropped while others are filled with defaults.
+pub(super) struct Rename {
+    pub(super) dropped: Vec<Field>,
+    pub(super) filled: Vec<String>,
+}
+
+pub(super) fn renamed(
+    stored: &[u8],
+    read: &[u8],
+    again: impl Fn(&[u8]) -> Option<Bytes>,
+) -> Option<Rename> {
     let filled = strangers(read, &places(stored));
     let dropped = strangers(stored, &places(read));
     if filled.is_empty() || dropped.is_empty() {
@@ -117,13 +153,13 @@ fn lost_fields(stored: &[u8], read: &[u8], again: impl Fn(&[u8]) -> Option<Bytes
         old.key == new.key || old.of == new.of && beside(&filled, old.of) > beside(&known, old.of)
     };
     let has_new = |old: &Field| spare || filled.iter().any(|new| is_near(old, new));
-    let lost: Vec<&Field> = lost.into_iter().filter(|old| !old.blank && has_new(old)).collect();
+    // The last writer has not used a field that it carried, so no progress depends on it.
+    let lost: Vec<&Field> = lost.into_iter().filter(|old| !old.carried && has_new(old)).collect();
     let (near, far): (Vec<&Field>, Vec<&Field>) =
         filled.iter().partition(|new| lost.iter().any(|old| is_near(old, new)));
     let filled = if near.is_empty() { far } else { near };
     let filled = filled.into_iter().map(|new| new.key.clone()).collect();
-    let dropped: Vec<String> = lost.iter().map(|old| old.key.clone()).collect();
-    (!dropped.is_empty()).then_some(Loss::Fields { dropped, filled })
+    (!lost.is_empty()).then(|| Rename { dropped: lost.into_iter().cloned().collect(), filled })
 }
 
 /// The fields that a build writes of a value and does not find again when it reads it, as where serde takes the first
@@ -143,14 +179,16 @@ pub(crate) fn forgotten<V: Serialize + DeserializeOwned>(
 }
 
 /// A key of one encoding that the other lacks.
-#[derive(Debug)]
-struct Field {
+#[derive(Clone, Debug)]
+pub(super) struct Field {
     /// The place of the map that it is in.
     of: u64,
-    key: String,
+    pub(super) key: String,
     value: Range<usize>,
     /// Its value says nothing: zero, empty, none.
     blank: bool,
+    /// Its writer did not know it either.
+    carried: bool,
 }
 
 type Places = HashSet<u64, FixedState>;
@@ -172,6 +210,35 @@ fn strangers(bytes: &[u8], known: &Places) -> Vec<Field> {
     found.into_values().collect()
 }
 
+/// The keys and values of an encoded map.
+pub(super) fn entries(bytes: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+    let mut reader = Reader { bytes, at: 0 };
+    let Token::Map(len) = reader.token()? else { return None };
+    (0..len).map(|_| Some((reader.value()?, reader.value()?))).collect()
+}
+
+/// The elements of an encoded list.
+pub(super) fn items(bytes: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let mut reader = Reader { bytes, at: 0 };
+    let Token::List(len) = reader.token()? else { return None };
+    Some((0..len).map_while(move |_| reader.value()))
+}
+
+/// The text of an encoded key.
+pub(super) fn name_of(key: &[u8]) -> Option<&str> {
+    rmp::decode::read_str_from_slice(key).ok().map(|(name, _)| name)
+}
+
+/// The bytes by which keys are compared, whether they are carried or not.
+pub(super) fn key_bytes(key: &[u8]) -> &[u8] {
+    name_of(key).map_or(key, str::as_bytes)
+}
+
+/// Where a slice of `whole` begins.
+pub(super) fn offset_in(whole: &[u8], part: &[u8]) -> usize {
+    part.as_ptr().addr() - whole.as_ptr().addr()
+}
+
 /// Reads MessagePack that has been decoded before: whole, and of bounded depth. Nothing is copied, for a state can have
 /// 64 MiB.
 pub(super) struct Reader<'a> {
@@ -185,7 +252,7 @@ pub(super) enum Token {
     Scalar,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
     /// Reads a scalar whole, or the head of a container.
     pub(super) fn token(&mut self) -> Option<Token> {
         let marker = *self.bytes.get(self.at)?;
@@ -231,12 +298,18 @@ impl Reader<'_> {
         Some(())
     }
 
+    fn value(&mut self) -> Option<&'a [u8]> {
+        let from = self.at;
+        self.skip()?;
+        self.bytes.get(from..self.at)
+    }
+
     /// Reads a key: where it stands, and its bytes.
     pub(super) fn key(&mut self, of: u64) -> Option<(u64, Range<usize>)> {
         let from = self.at;
         self.skip()?;
         let key = from..self.at;
-        Some((xxh3_64_with_seed(self.bytes.get(key.clone())?, of), key))
+        Some((xxh3_64_with_seed(key_bytes(self.bytes.get(key.clone())?), of), key))
     }
 
     fn gather(&mut self, of: u64, places: &mut Places) -> Option<()> {
@@ -269,9 +342,10 @@ impl Reader<'_> {
                     let blank = self.is_blank()?;
                     let seen = found.get(&place).map(|field| field.blank);
                     if seen.is_none_or(|seen| seen && !blank) && found.len() < MOST {
-                        let key = rmp_serde::from_slice::<String>(self.bytes.get(key)?);
-                        let key = key.unwrap_or_else(|_| "a key".to_owned());
-                        found.insert(place, Field { of, key, value: from..self.at, blank });
+                        let (key, value) = (self.bytes.get(key)?, from..self.at);
+                        let carried = key.first() == Some(&CARRIED_KEY);
+                        let key = name_of(key).unwrap_or("a key").to_owned();
+                        found.insert(place, Field { of, key, value, blank, carried });
                     }
                 }
             }

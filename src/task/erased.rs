@@ -11,16 +11,19 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::carried::Carried;
 use super::codec::{self, Limits, Value};
 use super::dropped::{Loss, forgotten, loss};
 use super::protection::checked_limit;
 use super::reconcile::Branch;
+use super::survey::Survey;
 use super::undo::{UndoCause, UndoState};
 use super::{Cx, Retry, Step, Task};
 use crate::codec::json;
 use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
 use crate::rules::branch::{Header, Wait};
+use crate::rules::claim::Spec;
 use crate::rules::mode::Mode;
 use crate::rules::reconcile::{Choice, Side};
 use crate::rules::record::Versions;
@@ -98,8 +101,11 @@ pub(crate) trait AnyKind: std::any::Any + Send + Sync {
         writing: Writing,
     ) -> Result<Box<dyn Instance>, Unreadable>;
 
-    /// What would be lost of args, and of a state of the newest version, that another build wrote.
-    fn loses(&self, args: &[u8], state: Option<&Bytes>, limits: &Limits) -> Option<String>;
+    /// What would be lost of args that another build wrote.
+    fn loses(&self, args: &[u8], limits: &Limits) -> Option<Loss>;
+
+    /// See [`Survey::of`]. The state has the newest version.
+    fn survey(&self, state: &[u8], may_be_foreign: bool) -> Survey;
 
     /// Fields of a state of the newest version that this build writes, and does not find again when it reads it.
     fn forgets(&self, state: &Bytes, limits: &Limits) -> Vec<String>;
@@ -151,17 +157,34 @@ pub(crate) struct KindSettings {
     pub(crate) actor: Option<ActorSettings>,
 }
 
+impl KindSettings {
+    /// The part of an encoded state whose type the user has written.
+    pub(crate) fn users_part<'a>(&self, state: &'a [u8]) -> &'a [u8] {
+        self.actor.map_or(state, |actor| actor.users_part(state))
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct ActorSettings {
     /// The length of the user's part of an encoded state.
     pub(crate) state_len: fn(&[u8]) -> usize,
     /// Describes the dead letters in an encoded state.
     pub(crate) dead_letters_note: fn(&[u8]) -> Option<String>,
+    /// Whether the actor has closed in an encoded state.
+    pub(crate) is_closed: fn(&[u8]) -> bool,
+    /// The user's state in an encoded output.
+    pub(crate) last_state: fn(&[u8]) -> Option<&[u8]>,
+    /// [`Survey::of`] the user's state.
+    pub(crate) survey: fn(&[u8], bool) -> Survey,
     /// Unused actors are deleted.
     pub(crate) expires: bool,
 }
 
 impl ActorSettings {
+    fn users_part(self, state: &[u8]) -> &[u8] {
+        &state[state.len() - (self.state_len)(state)..]
+    }
+
     /// Whether the actor may have fallen asleep under a build that deleted none. It then needs a step.
     pub(crate) fn outdates_wait(self, header: &Header) -> bool {
         self.expires && header.wait.is_some_and(|it| Duration::from_millis(it.ms) >= Wait::ENDLESS)
@@ -255,34 +278,29 @@ pub(crate) fn open(
     })
 }
 
-/// Why this build should not resume a state of another build, although it can decode it. A panic of the task's code is
-/// reported later, when the task is opened.
-pub(crate) fn loses(
+/// The fields that this build must carry for a task, and why it should not resume the task although it can decode it.
+/// A panic of the task's code is reported later, when the task is opened.
+pub(crate) fn survey(
     kind: &dyn AnyKind,
-    args: &[u8],
-    state: Option<&Bytes>,
+    spec: &Spec,
+    state: Option<(u32, &Bytes)>,
+    may_be_foreign: bool,
     limits: &Limits,
-) -> Option<String> {
+) -> (Carried, Option<String>) {
     if planted(Bug::FieldsDropped) {
-        return None;
+        return Default::default();
     }
-    catch_unwind(AssertUnwindSafe(|| kind.loses(args, state, limits))).unwrap_or_default()
-}
-
-/// The same for the types of one kind.
-pub(crate) fn loss_of<A, S>(args: &[u8], state: Option<&Bytes>, limits: &Limits) -> Option<String>
-where
-    A: Serialize + DeserializeOwned,
-    S: Serialize + DeserializeOwned,
-{
     let told = |loss: Loss, what: Value| format!("reading {}: {}", what.noun(), loss.told(what));
     // No build has written JSON, so its extra and missing keys are no sign of a rename.
-    let from_rust = (!json::is_marked(args)).then_some(args);
-    let of_args = from_rust
-        .and_then(|args| loss::<A>(args, Value::Args, limits))
-        .map(|loss| told(loss, Value::Args));
-    let of_state = || Some(told(loss::<S>(state?, Value::State, limits)?, Value::State));
-    of_args.or_else(of_state)
+    let of_args = || (!json::is_marked(&spec.args)).then(|| kind.loses(&spec.args, limits))?;
+    let of_args = catch_unwind(AssertUnwindSafe(of_args)).unwrap_or_default();
+    // `upgrade` decides what stays of an older version. The library's own states gain only fields that are safe to ignore.
+    let state = state.filter(|it| it.0 == kind.versions().newest && !spec.kind.is_internal());
+    let of_state = || state.map(|(_, state)| kind.survey(state, may_be_foreign));
+    let Survey { carried, loss } =
+        catch_unwind(AssertUnwindSafe(of_state)).ok().flatten().unwrap_or_default();
+    let of_args = of_args.map(|loss| told(loss, Value::Args));
+    (carried, of_args.or_else(|| Some(told(loss?, Value::State))))
 }
 
 /// Decodes what a task is opened with.
@@ -348,8 +366,15 @@ impl<T: Task> AnyKind for Stepped<T> {
         Ok(Box::new(Stepping { task: Arc::clone(&self.0), args, state, writing }))
     }
 
-    fn loses(&self, args: &[u8], state: Option<&Bytes>, limits: &Limits) -> Option<String> {
-        loss_of::<T::Args, T::State>(args, state, limits)
+    fn loses(&self, args: &[u8], limits: &Limits) -> Option<Loss> {
+        loss::<T::Args>(args, Value::Args, limits)
+    }
+
+    fn survey(&self, state: &[u8], may_be_foreign: bool) -> Survey {
+        match self.1 {
+            Some(actor) => (actor.survey)(actor.users_part(state), may_be_foreign),
+            None => Survey::of::<T::State>(state, may_be_foreign),
+        }
     }
 
     fn forgets(&self, state: &Bytes, limits: &Limits) -> Vec<String> {

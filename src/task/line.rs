@@ -336,14 +336,11 @@ impl Line {
         self.seq - self.kept_seq
     }
 
-    /// The kept state, if another build may have written it. Two builds can have one label, such as `latest`: a short state
-    /// is worth a look even then, where a long one would slow every takeover down.
-    pub(crate) fn inherited(&self) -> Option<(u32, &Bytes)> {
+    /// Whether another build may have written the kept state. Two builds can have one label, such as `latest`: a short
+    /// state is worth a close look even then, where a long one would slow every takeover down.
+    pub(crate) fn may_be_foreign(&self) -> bool {
         const SHORT: usize = 16 << 10;
-        let (header, state) = self
-            .stepped()
-            .filter(|(header, state)| header.revision != self.revision || state.len() <= SHORT)?;
-        Some((header.state_version, state))
+        self.other_revision().is_some() || self.kept_len() <= SHORT
     }
 
     /// The build that wrote the kept state, if that is another one.

@@ -32,7 +32,7 @@ impl Cx {
     /// Cancel-safe.
     ///
     /// The method also returns `None`, once, if the step should end for another reason: it has
-    /// [answers that wait for its state](Request::answer_when_saved), and no message waits or it has
+    /// [answers that wait for its state](Request::answer), and no message waits or it has
     /// received 64 since; it has answered a [key](crate::tasks::Asking::key) from before its last
     /// checkpoint; or the task [is idle](crate::Task::idle_after).
     ///
@@ -61,7 +61,7 @@ impl Cx {
     ///     async fn step(&self, cx: &mut Cx, _: &(), total: &mut u64) -> Result<Step<()>> {
     ///         if let Some(request) = cx.receive::<u64>().await {
     ///             *total += request.message;
-    ///             request.answer_when_saved(*total);
+    ///             request.answer(*total);
     ///         }
     ///         Ok(Step::More)
     ///     }

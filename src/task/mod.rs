@@ -11,6 +11,7 @@ use crate::rules::mode::Mode;
 
 mod activity;
 mod capacity;
+pub(crate) mod carried;
 pub(crate) mod codec;
 mod commands;
 mod cx;
@@ -46,6 +47,7 @@ pub(crate) mod signals;
 mod slots;
 mod step_gate;
 mod step_local;
+pub(crate) mod survey;
 mod task_loop;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -187,8 +189,13 @@ pub trait Task: Send + Sync + 'static {
     /// The version of the state format that this build writes. Raise it when older builds can no
     /// longer read the state. Adding a field with a default needs no new version.
     ///
-    /// Also raise it if one release removes a field and adds an unrelated one, which otherwise
-    /// looks like a rename. `docs/guides/changing-state.md` has the steps for each change.
+    /// Also raise it to remove a field. `docs/guides/changing-state.md` has the steps for each change.
+    ///
+    /// # Unknown fields
+    /// A build keeps the fields that it does not know, and writes them back with each state. So an
+    /// added field outlasts a rollback, and [`Task::upgrade`] sees it. That works for fields that
+    /// are reached through structs alone, also with `Option`, `Box`, newtypes and `flatten`. A field
+    /// stays unchanged until its struct is gone, as when an `Option` becomes `None`.
     ///
     /// # Incompatible changes
     /// A task continues on a node whose build can read its state and arguments. If no such node is
@@ -198,21 +205,23 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// A build also refuses a state from which it would silently lose data:
     ///
+    /// - The state has an unknown field inside a list, a tuple, a map or an enum, unless it is `None`.
     /// - The state has an unknown field, and lacks a field that has a default, as after a rename.
     ///   Add `#[serde(alias = "old_name")]`. After a rollback, tasks that have saved the new name
     ///   wait for a build that knows it.
     /// - The state has an unknown variant, which `#[serde(other)]` would replace.
     ///
-    /// [`Handle::resume`](crate::Handle::resume) accepts that loss. These mistakes lose a field's
-    /// value without being detected:
+    /// [`Handle::resume`](crate::Handle::resume) accepts that loss. After these mistakes, a field
+    /// has its default:
     ///
-    /// - renaming a field that has `skip_serializing_if`, or whose struct has a flattened map
+    /// - renaming a field that has `skip_serializing_if`, or whose struct has a flattened map. The
+    ///   value stays under its old name.
     /// - renaming an optional field of arguments that SQL gave as JSON
     /// - adding `skip_deserializing` to a field
     ///
-    /// Give each build its own [revision](crate::NodeBuilder::revision). If builds share one, a
-    /// rename is detected only in states of up to 16 KiB, and you must resume parked tasks after a
-    /// rollback.
+    /// Give each build its own [revision](crate::NodeBuilder::revision). If builds share one, an
+    /// unknown variant is detected only in states of up to 16 KiB, and you must resume parked tasks
+    /// after a rollback.
     const STATE_VERSION: u32 = 1;
 
     /// The oldest state version that [`Task::upgrade`] accepts. Default: [`Task::STATE_VERSION`].
@@ -341,7 +350,7 @@ pub trait Task: Send + Sync + 'static {
 
     /// Decodes a state that an older build wrote. The version `from` is at least
     /// [`Task::OLDEST_STATE_VERSION`] and below [`Task::STATE_VERSION`]. The default implementation
-    /// decodes the bytes as the current state type.
+    /// decodes the bytes as the current state type, and so removes the fields that this type lacks.
     ///
     /// # Errors
     /// An error parks the task until a node can read the state. The state is not lost.

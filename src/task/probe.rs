@@ -93,10 +93,10 @@ impl Prober {
     ) -> Verdict {
         let (erased, limits, args) = (&*kind.erased, self.limits, spec.args.clone());
         let writing = Writing { limits, version: Arc::clone(&kind.writes) };
-        let newest = (header.state_version == kind.versions.newest).then_some(state);
+        let stored = Some((header.state_version, state));
         let fits = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            erased::loses(erased, &args, newest, &limits).is_none()
-                && erased::open(erased, &args, Some((header.state_version, state)), writing).is_ok()
+            erased::survey(erased, &spec, stored, true, &limits).1.is_none()
+                && erased::open(erased, &args, stored, writing).is_ok()
         }));
         match fits {
             Ok(true) if kind.settings.actor.is_some_and(|it| it.outdates_wait(header)) => {

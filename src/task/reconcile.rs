@@ -5,7 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
-use super::erased::Writing;
+use super::codec::{Limits, Value, check_len};
+use super::erased::{self, Writing};
 use super::kinds::Registered;
 use crate::error::{Error, Result};
 use crate::post::attachment::{Attachment, by_promises};
@@ -85,7 +86,7 @@ pub(super) fn choose(
     kind: Option<&Registered>,
     spec: &Spec,
     branches: Vec<(Header, Bytes)>,
-    limits: super::codec::Limits,
+    limits: Limits,
 ) -> Option<Side> {
     reconcile(branches, |mine, theirs| {
         let ((mine, my_attachment), (theirs, their_attachment)) = (detach(mine), detach(theirs));
@@ -110,20 +111,43 @@ pub(super) fn choose(
     })
 }
 
+/// Adds the fields that this build does not know to a merged state. Where both sides have one, the first wins.
+fn with_carried(
+    kind: &Registered,
+    spec: &Spec,
+    (version, mut merged): (u32, Bytes),
+    sides: [&Side; 2],
+    limits: &Limits,
+) -> Result<Bytes> {
+    for side in sides {
+        let state = Some((side.state_version, &side.state));
+        let (mut carried, loss) = erased::survey(&*kind.erased, spec, state, true, limits);
+        if loss.is_some() || (version != side.state_version && !carried.is_empty()) {
+            return Err(Error::fatal(
+                "the merged state would lack data that this build does not know",
+            ));
+        }
+        merged = carried.add_within(&merged, kind.settings.users_part(&merged));
+    }
+    check_len(merged.len(), Value::State, limits)?;
+    Ok(merged)
+}
+
 fn detach(side: &Side) -> (Side, Attachment) {
     let mut side = side.clone();
     let attachment = Attachment::take(&mut side.header, &mut side.state);
     (side, attachment)
 }
 
-fn ask(
-    kind: &Registered,
-    spec: &Spec,
-    (mine, theirs): (&Side, &Side),
-    limits: super::codec::Limits,
-) -> Choice {
+fn ask(kind: &Registered, spec: &Spec, (mine, theirs): (&Side, &Side), limits: Limits) -> Choice {
     let writing = Writing { limits, version: kind.writes.clone() };
-    let ask = || kind.erased.reconcile(&spec.args, mine, theirs, writing);
+    let ask = || match kind.erased.reconcile(&spec.args, mine, theirs, writing)? {
+        Choice::Merged(version, state) => {
+            let merged = with_carried(kind, spec, (version, state), [mine, theirs], &limits)?;
+            Ok(Choice::Merged(version, merged))
+        }
+        choice => Ok(choice),
+    };
     let choice = catch_unwind(AssertUnwindSafe(ask))
         .unwrap_or_else(|panic| Err(Error::panicked("reconciling", &*panic)));
     choice.unwrap_or_else(|error| {

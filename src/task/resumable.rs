@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::codec::{self, Limits, Value};
-use super::dropped::loss;
+use super::survey::Survey;
 use super::{Task, decode};
 
 /// A test helper that checks a task against states written by your released builds.
@@ -63,7 +63,7 @@ fn read<T: Task>(task: &T, version: u32, bytes: &[u8]) -> Result<T::State, Strin
             "the state has version {version}, but the task reads {oldest} to {newest}"
         ));
     }
-    let newer = || loss::<T::State>(bytes, Value::State, &Limits::default());
+    let newer = || Survey::of::<T::State>(bytes, true).loss;
     if let Some(loss) = (version == newest).then(newer).flatten() {
         return Err(loss.told(Value::State));
     }

@@ -15,11 +15,12 @@ use tokio::sync::{mpsc, watch};
 
 use super::codec::{Limits, Value};
 use super::cx::Turn;
-use super::dropped::forgotten;
+use super::dropped::{Loss, forgotten, loss};
 use super::erased::{
-    AnyKind, Erased, Instance, Job, KindSettings, Unreadable, Writing, decode, encode, loss_of,
+    AnyKind, Erased, Instance, Job, KindSettings, Unreadable, Writing, decode, encode,
 };
 use super::protection::checked_limit;
+use super::survey::Survey;
 use super::{Cx, Retry, Step};
 use crate::error::{Error, Result};
 use crate::mutex::Mutex;
@@ -355,8 +356,12 @@ impl<R: Run> AnyKind for RunKind<R> {
         }))
     }
 
-    fn loses(&self, args: &[u8], state: Option<&Bytes>, limits: &Limits) -> Option<String> {
-        loss_of::<R::Args, R::State>(args, state, limits)
+    fn loses(&self, args: &[u8], limits: &Limits) -> Option<Loss> {
+        loss::<R::Args>(args, Value::Args, limits)
+    }
+
+    fn survey(&self, state: &[u8], may_be_foreign: bool) -> Survey {
+        Survey::of::<R::State>(state, may_be_foreign)
     }
 
     fn forgets(&self, state: &Bytes, limits: &Limits) -> Vec<String> {

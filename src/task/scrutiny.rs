@@ -52,7 +52,7 @@ impl Trouble {
                 "the state of {name} (kind {kind}) was written and cannot be read again ({why}): the task continues on this node, but stops when it moves or a step fails; fix how {state_type} is serialised; for example, `skip_serializing_if` needs a default"
             ),
             Self::Forgotten(fields) => format!(
-                "the state of {name} (kind {kind}) is read again without {}: the task continues on this node, but loses that data when it moves or a step fails; fix how {state_type} is serialised: with `untagged`, serde takes the first variant that fits",
+                "the state of {name} (kind {kind}) is read again without {}: the task continues on this node, but is parked when it moves, and loses that data when a step fails; fix how {state_type} is serialised: with `untagged`, serde takes the first variant that fits",
                 listed(fields),
             ),
         }

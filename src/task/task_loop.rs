@@ -3,6 +3,7 @@
 pub(super) mod actors;
 mod backoff;
 mod boundary;
+mod carrying;
 mod children;
 mod ending;
 mod failing;
@@ -42,6 +43,7 @@ use self::sleep::Sleep;
 use self::users::{discard, guarded};
 use self::waits::{Waits, watched};
 use super::Step;
+use super::carried::Carried;
 use super::commands::{Halt, Wires, changed, gated};
 use super::cx::{Cx, Turn};
 use super::erased::{self, AnyKind, Instance, KindSettings, Unreadable, Wrap, Writing};
@@ -112,6 +114,10 @@ pub(crate) struct TaskLoop {
     meters: Meters,
     /// None before the first attempt and after every failure: opened by the next one.
     instance: Option<Box<dyn Instance>>,
+    /// The first state has been searched for what this build does not know.
+    has_surveyed: bool,
+    /// The fields of the kept state that the instance does not know.
+    carried: Option<Box<Carried>>,
     failures: Failures,
     /// A forced commit that is not acknowledged yet.
     awaited: Option<Position>,
@@ -211,6 +217,8 @@ impl TaskLoop {
             wrap: config.wrap.clone(),
             meters,
             instance: None,
+            has_surveyed: false,
+            carried: None,
             failures,
             awaited: None,
             commits: 0,
@@ -279,7 +287,10 @@ impl TaskLoop {
                 }
                 Attempt::Unreadable(why) => return Box::pin(self.unreadable(why)).await,
                 Attempt::Stepped(Step::Done(output)) => {
-                    return Box::pin(self.ended(Outcome::Done(output))).await;
+                    return match self.output_with_carried(output) {
+                        Ok(output) => Box::pin(self.ended(Outcome::Done(output))).await,
+                        Err(why) => Box::pin(self.unreadable(why)).await,
+                    };
                 }
                 Attempt::Stepped(step) => {
                     let length = match step {
@@ -366,16 +377,7 @@ impl TaskLoop {
         if self.instance.is_some() {
             return Ok(());
         }
-        if !std::mem::replace(&mut self.past.as_is, true) {
-            // Only the user's own code can tell what a state of an older version would lose.
-            let newest = self.kind.versions().newest;
-            let state = self.line.inherited().filter(|it| it.0 == newest).map(|(_, state)| state);
-            if let Some(why) =
-                erased::loses(&*self.kind, &self.spec.args, state, &self.writing.limits)
-            {
-                return Err(format!("kind {}, {why}", self.spec.kind));
-            }
-        }
+        self.survey()?;
         let state = self.line.stepped().map(|(header, state)| (header.state_version, state));
         let opened = erased::open(self.kind.as_ref(), &self.spec.args, state, self.writing.clone());
         let opened = opened.map(|instance| match &self.wrap {
@@ -547,20 +549,20 @@ impl TaskLoop {
         }
         if let Some(instance) = &mut self.instance {
             let encoded = self.cx.writing(|| catch_unwind(AssertUnwindSafe(|| instance.encode())));
-            let state =
-                encoded.unwrap_or_else(|panic| Err(Error::panicked("encoding", &*panic)))?;
+            let own = encoded.unwrap_or_else(|panic| Err(Error::panicked("encoding", &*panic)))?;
+            let (state, carried) = self.with_carried(&own)?;
             self.review_actor_state(&state)?;
             let before = Length { seq: self.line.kept_seq(), bytes: self.line.kept_len() };
             let now = Length { seq: self.line.seq(), bytes: state.1.len() };
             let read = || {
-                let opened = Some((state.0, &state.1));
+                let opened = Some((own.0, &own.1));
                 let kind = &*self.kind;
                 let instance = erased::open(kind, &self.spec.args, opened, self.writing.clone())?;
                 discard(Some(instance));
                 // Only the user's own code can tell of an older version.
                 let is_newest = state.0 == kind.versions().newest;
                 Ok(match is_newest {
-                    true => kind.forgets(&state.1, &self.writing.limits),
+                    true => kind.forgets(&own.1, &self.writing.limits),
                     false => Vec::new(),
                 })
             };
@@ -576,6 +578,7 @@ impl TaskLoop {
                 }
             }
             self.line.keep(state, self.cx.reported(), self.wires.clock.wall_ms());
+            self.carried = carried;
             self.annotate();
             self.annotate_children();
             self.annotate_failure();

@@ -11,6 +11,7 @@ use super::*;
 use crate::prelude::*;
 use crate::tasks::{Job, Run, RunCx, Running};
 
+mod fields;
 mod ids;
 mod serving;
 mod undo;

@@ -18,11 +18,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Style {
-    /// `call`, and `answer`.
+    /// `call`, and `answer_unsaved`.
     PlainCall,
-    /// `call`, and `answer_when_saved`.
+    /// `call`, and `answer`.
     SavedCall,
-    /// `ask`, and `answer_when_saved`.
+    /// `ask`, and `answer`.
     SavedAsk,
     /// The same, and the room emits an event.
     SavedAskWithEvent,
@@ -87,8 +87,8 @@ impl Task for Room {
             cx.emit(&event)?;
         }
         match style {
-            Style::PlainCall => request.answer(answer),
-            _ => request.answer_when_saved(answer),
+            Style::PlainCall => request.answer_unsaved(answer),
+            _ => request.answer(answer),
         }
         Ok(Step::More)
     }

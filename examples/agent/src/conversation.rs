@@ -60,7 +60,8 @@ impl Task for Conversation {
                 // Before the model, so that a step answers even if it then fails at once.
                 Some(request) = cx.receive::<GetSnapshot>() => {
                     let (turns, position) = (talk.turns().to_vec(), cx.event_position());
-                    request.answer(Snapshot { turns, position });
+                    // `answer` would wait for the end of the step. The events correct the snapshot.
+                    request.answer_unsaved(Snapshot { turns, position });
                 }
                 said = cx.signal(SAY, deadline) => match said {
                     Ok(Some(text)) => {

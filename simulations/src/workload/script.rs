@@ -140,7 +140,7 @@ impl<'a> OpenStep<'a> {
                 self.report(Activity::Receiving { due });
                 let Some(request) = cx.receive::<u64>().await else { return Ok(Step::More) };
                 self.workload.model().served(&self.name, request.message);
-                request.answer(());
+                request.answer_unsaved(());
             }
             Action::Children { family, scripts, detached, wait } => {
                 let result = self.children(cx, *family, scripts, *detached, *wait).await;
@@ -154,7 +154,7 @@ impl<'a> OpenStep<'a> {
                     return Ok(Step::Wait(NAP));
                 };
                 self.workload.model().served(&self.name, request.message);
-                request.answer(());
+                request.answer_unsaved(());
             }
             Action::FanOut { family, scripts, at_once, collects } => {
                 let result = self.fan_out(cx, *family, scripts, *at_once, *collects).await;

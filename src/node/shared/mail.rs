@@ -117,7 +117,8 @@ pub enum MailError {
         /// The node that now holds the name.
         to: NodeId,
     },
-    /// No reply arrived in time. The message may or may not have been handled.
+    /// No reply arrived in time. The message may or may not have been handled. A task's
+    /// [answer](crate::Request::answer) also waits for its step to end, and to be saved.
     #[error("{name} has not answered in time, and may still handle the message")]
     TimedOut {
         /// The recipient's name.

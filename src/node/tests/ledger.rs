@@ -68,7 +68,7 @@ impl Task for Planned {
     async fn step(&self, cx: &mut Cx, plan: &Plan, step: &mut u32) -> Result<Step<String>> {
         self.steps.lock().unwrap().push((cx.name().to_owned(), *step, Instant::now()));
         while let Some(request) = plan.listens.then(|| cx.try_receive::<()>()).flatten() {
-            request.answer(*step);
+            request.answer_unsaved(*step);
         }
         let mut children = Vec::new();
         for key in 0..plan.children {

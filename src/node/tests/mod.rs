@@ -186,7 +186,7 @@ impl Task for Asked {
         let Some(request) = request else { return Ok(Step::More) };
         *asked += 1;
         let end = request.message == "end";
-        request.answer(*asked);
+        request.answer_unsaved(*asked);
         Ok(if end { Step::Done(*asked) } else { Step::More })
     }
 }

@@ -35,7 +35,7 @@ impl Task for Closes {
 
     async fn step(&self, cx: &mut Cx, value: &u64, (): &mut ()) -> Result<Step<u64>> {
         let Some(request) = cx.receive::<()>().await else { return Ok(Step::More) };
-        request.answer_when_saved(*value);
+        request.answer(*value);
         Ok(Step::Done(*value))
     }
 }

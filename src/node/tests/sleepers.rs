@@ -28,7 +28,7 @@ impl Task for Idler {
             "polls" => return Ok(Step::Wait(SECOND * 3)),
             "fails" => return Err(Error::retry("away")),
             "receives" => {
-                cx.receive::<()>().await.into_iter().for_each(|request| request.answer(()));
+                cx.receive::<()>().await.into_iter().for_each(|request| request.answer_unsaved(()));
                 return Ok(Step::More);
             }
             "computes" => {

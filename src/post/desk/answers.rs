@@ -1,5 +1,9 @@
 //! A call from the moment its task receives it until its answer leaves.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -9,6 +13,7 @@ use super::{Desk, Outgoing, Papers, State, Status};
 use crate::post::letter::Undelivered;
 use crate::post::losses::Loss;
 use crate::post::mailbox::{Body, Reply};
+use crate::rules::time::Time;
 
 /// A task refuses calls while it keeps so many keys or held answers, or so many bytes of them.
 const MOST: (usize, usize) = (16_384, 32 << 20);
@@ -16,6 +21,8 @@ const MOST: (usize, usize) = (16_384, 32 << 20);
 const MAX_WAITERS: usize = 1024;
 /// A step ends after it has received so many messages while answers wait for it.
 const BATCH: u32 = 64;
+/// Answers that wait this long for one step to end are reported.
+const STALL_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Who gets the answer to a request.
 pub(in crate::post) struct Caller {
@@ -32,7 +39,8 @@ impl Caller {
 }
 
 enum To {
-    Plain(Reply),
+    /// The flag is set if the step that has received the call is rolled back.
+    Plain(Reply, Arc<AtomicBool>),
     /// The waiters of the call with this key and this id.
     Keyed(u128, u64),
 }
@@ -51,6 +59,17 @@ pub(super) struct Held {
     answer: Result<Bytes, Undelivered>,
 }
 
+/// Whether answers wait for a step that does not end.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Stall {
+    #[default]
+    None,
+    /// The last step that has ended, and when that was first seen.
+    Since(u64, Time),
+    /// Once for each loop.
+    Reported,
+}
+
 impl Desk {
     /// Notes that the task has received a cast.
     pub(in crate::post) fn admit_cast(&self) {
@@ -65,7 +84,8 @@ impl Desk {
         let mut state = self.state.lock();
         state.count_message();
         if reply.ticket.is_none() && !state.papers.as_deref().is_some_and(Papers::is_full) {
-            return Some(state.open(To::Plain(reply), is_awaited));
+            let is_undone = Arc::clone(state.is_undone.get_or_insert_default());
+            return Some(state.open(To::Plain(reply, is_undone), is_awaited));
         }
         drop(state);
         let admitted =
@@ -131,7 +151,7 @@ impl Desk {
     pub(in crate::post) fn settle(&self, caller: Caller, answer: Option<(Body, Release)>) {
         let (Caller { to, id, is_late }, release) = (caller, answer.as_ref().map(|it| it.1));
         let (caller, answer) = match (to, answer) {
-            (To::Plain(reply), answer @ (None | Some((_, Release::AtOnce)))) => {
+            (To::Plain(reply, _), answer @ (None | Some((_, Release::AtOnce)))) => {
                 reply.send(answer.map(|(answer, _)| answer).ok_or(Undelivered::Ended));
                 let mut state = self.state.lock();
                 state.settle(is_late);
@@ -157,7 +177,11 @@ impl Desk {
             let papers = self.papers(state);
             let needs_save = matches!(answer, Some((_, Release::WhenSaved)));
             let replies = match caller {
-                To::Plain(reply) => vec![reply],
+                // Spawned work can outlive a step that has failed. No later save has that step's change.
+                To::Plain(reply, is_undone) if is_undone.load(Ordering::Relaxed) => {
+                    return outgoing.fail([reply], true);
+                }
+                To::Plain(reply, _) => vec![reply],
                 // Its step may have been dropped. The rollback or the close tells the callers.
                 To::Keyed(..) if answer.is_none() && status == Status::Stopping => return,
                 To::Keyed(key, id) => {
@@ -197,7 +221,7 @@ impl Desk {
             state.settle(is_late);
             state.settle_current(id, None);
             let replies = match to {
-                To::Plain(reply) => vec![reply],
+                To::Plain(reply, _) => vec![reply],
                 To::Keyed(key, _) => self.papers(state).keys.remove(key),
             };
             outgoing.answers.extend(replies.into_iter().map(|reply| (reply, Err(why.clone()))));
@@ -287,6 +311,28 @@ impl Desk {
     pub(crate) fn waits_for_step(&self) -> bool {
         let state = self.state.lock();
         state.papers.as_ref().is_some_and(|it| it.held.iter().any(|held| held.step > state.step))
+    }
+
+    /// Warns if answers wait for a step that does not end. Their callers see only a timeout.
+    pub(super) fn report_stall(&self) {
+        let mut state = self.state.lock();
+        let (step, is_running) = (state.step, state.status == Status::Running);
+        let Some(papers) = &mut state.papers else { return };
+        // Those of `after_save` are empty, and have no caller.
+        let answers = papers.held.iter().filter(|it| it.step > step && it.len() > 0).count();
+        let now = self.clock.boot();
+        match papers.stall {
+            Stall::Reported => {}
+            _ if answers == 0 || !is_running => papers.stall = Stall::None,
+            Stall::Since(last, since) if last == step => {
+                if now.since(since) >= STALL_WARNING_DELAY {
+                    papers.stall = Stall::Reported;
+                    drop(state);
+                    tracing::warn!(target: "handover::task", name = self.name.as_str(), answers, "answers have waited {STALL_WARNING_DELAY:?} for a step to end, because `Request::answer` sends only what is saved: return from the step, or in a `Run` call `checkpoint`, also when `receive` returns `None`; `answer_unsaved` does not wait");
+                }
+            }
+            _ => papers.stall = Stall::Since(step, now),
+        }
     }
 
     /// Whether a request is open that came before the task began to wait for its move.

@@ -18,6 +18,7 @@ mod tentative;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -26,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::answers::Held;
 pub(super) use self::answers::{Caller, Release};
+use self::answers::{Held, Stall};
 use self::attachment::{Attachment, Contents};
 use self::current::{Current, Stage};
 use self::events::Follower;
@@ -111,6 +112,8 @@ struct State {
     late: usize,
     /// The casts that the task has read since its state was last kept.
     casts: usize,
+    /// Shared with the calls without a key that it has received since then. A rollback sets it.
+    is_undone: Option<Arc<AtomicBool>>,
     leaving_since: Option<Time>,
     current: Option<Current>,
     /// Numbers the calls, and the attempts of concurrent steps.
@@ -126,6 +129,7 @@ struct Papers {
     held_bytes: usize,
     /// Set while answers wait for the end of the present step: the messages received since the first of them.
     batch: Option<u32>,
+    stall: Stall,
     log: Log,
     /// None until the first event after a start or a rollback.
     era: Option<Era>,
@@ -179,6 +183,7 @@ impl Desk {
             unanswered: 0,
             late: 0,
             casts: 0,
+            is_undone: None,
             leaving_since: None,
             current: None,
             last_id: 0,
@@ -251,7 +256,7 @@ impl Desk {
             state.current.take_if(|it| it.stage != Stage::Open);
         }
         if kept >= step {
-            state.casts = 0;
+            (state.casts, state.is_undone) = (0, None);
         }
         (state.step, state.kept) = (step, kept);
         if state.leaving_since.is_some() {
@@ -379,8 +384,9 @@ impl Desk {
             .then(|| papers.log.bytes() + answers + papers.keys.older.bytes() + items * ITEM)
     }
 
-    /// Drops what has expired. Call it about once a second.
+    /// Drops what has expired, and reports what hangs. Call it about once a second.
     pub(crate) fn tidy(&self) {
+        self.report_stall();
         let evicted = self.state.lock().papers.as_mut().map_or(0, |papers| {
             papers.keys.expire(self.clock.wall_ms());
             papers.trim(self.clock.boot());
@@ -511,6 +517,7 @@ impl State {
         let blames_call = self.blames_call();
         (self.step, self.current) = (kept, None);
         outgoing.lost_casts += std::mem::take(&mut self.casts);
+        self.is_undone.take().inspect(|it| it.store(true, Ordering::Relaxed));
         let Some(papers) = &mut self.papers else { return };
         if papers.log.last() > papers.log.last_of(kept) {
             papers.log.truncate(papers.log.last_of(kept));

@@ -105,6 +105,16 @@ fn n(side: &Side) -> u64 {
 }
 
 #[tokio::test]
+async fn a_merge_keeps_the_unknown_fields_of_both_sides() {
+    let state = |fields: serde_json::Value| encode(&fields).unwrap();
+    let mine = state(serde_json::json!({"n": 1, "a": "mine"}));
+    let theirs = state(serde_json::json!({"n": 2, "a": "theirs", "b": true}));
+    let both = vec![branch("here", 3, 7, None, mine), branch("there", 4, 5, None, theirs)];
+    let merged: serde_json::Value = crate::decode(&chosen("merge", both).await.state).unwrap();
+    assert_eq!(merged, serde_json::json!({"n": 3, "a": "mine", "b": true}));
+}
+
+#[tokio::test]
 async fn code_chooses_a_side_or_makes_a_new_one() {
     let both = || vec![branch("here", 3, 7, None, sum(70)), branch("there", 4, 5, None, sum(50))];
     for (args, state, seq) in

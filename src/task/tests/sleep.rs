@@ -151,7 +151,7 @@ fn actor(length: Duration, reads: fn(u64) -> bool) -> (World, Log<Option<u64>>) 
     let script = Script::new(move |cx, _, at| {
         let request = reads(at.n).then(|| cx.try_receive::<u64>()).flatten();
         log.push(request.as_ref().map(|request| request.message));
-        request.into_iter().for_each(|request| request.answer(()));
+        request.into_iter().for_each(|request| request.answer_unsaved(()));
         at.n += 1;
         Box::pin(async move { Ok(Step::Wait(length)) })
     });

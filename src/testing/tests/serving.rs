@@ -36,21 +36,21 @@ impl Task for Sum {
                     sleep(HOUR).await;
                 }
                 match when_saved {
-                    true => request.answer_when_saved(*sum),
-                    false => request.answer(*sum),
+                    true => request.answer(*sum),
+                    false => request.answer_unsaved(*sum),
                 }
             }
             Call::Fail => {
-                request.answer_when_saved(*sum);
+                request.answer(*sum);
                 return Err(crate::Error::other("no luck"));
             }
             Call::Pad(bytes) => {
                 cx.emit(&"x".repeat(bytes))?;
-                request.answer_when_saved(());
+                request.answer(());
             }
-            Call::Read => request.answer_when_saved((*sum, cx.event_position())),
+            Call::Read => request.answer((*sum, cx.event_position())),
             Call::Close => {
-                request.answer_when_saved(*sum);
+                request.answer(*sum);
                 return Ok(Step::Done(*sum));
             }
         }
@@ -88,7 +88,7 @@ fn saved_answers_survive_every_fault() {
 }
 
 #[test]
-fn crash_loses_a_plain_answer() {
+fn crash_loses_an_unsaved_answer() {
     let trial = adding(false).until_answered().skip(|fault| !matches!(fault, Fault::Crash(_)));
     let failure = trial.check().unwrap_err();
     assert_eq!(failure.problem, "call 2 returns 2 instead of 3", "{failure}");
@@ -96,7 +96,7 @@ fn crash_loses_a_plain_answer() {
 }
 
 #[test]
-fn handover_loses_no_plain_answer() {
+fn handover_loses_no_unsaved_answer() {
     adding(false).until_answered().skip(|fault| fault != Fault::Handover).assert_survives();
 }
 
@@ -210,7 +210,7 @@ impl Run for SaveThenAnswer {
             let request = cx.receive::<u64>().await;
             sum += request.as_ref().map_or(0, |it| it.message);
             cx.checkpoint(&sum).await?;
-            request.into_iter().for_each(|it| it.answer(sum));
+            request.into_iter().for_each(|it| it.answer_unsaved(sum));
         }
     }
 }

@@ -18,7 +18,7 @@ impl Task for Members {
         let set = || (0..12).collect::<HashSet<u8>>();
         let by_pair: HashMap<(u8, u8), _> = (0..5).map(|it| ((it, it), set())).collect();
         cx.emit(&set())?;
-        request.answer_when_saved((self.0.clone(), Some(set()), by_pair));
+        request.answer((self.0.clone(), Some(set()), by_pair));
         Ok(Step::More)
     }
 }

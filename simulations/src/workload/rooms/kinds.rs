@@ -110,8 +110,8 @@ impl Serving<'_> {
         self.cx.emit(&event)?;
         match is_cast {
             true => {}
-            false if self.workload.plants(Planted::AnswersUnsaved) => request.answer(entry),
-            false => request.answer_when_saved(entry),
+            false if self.workload.plants(Planted::AnswersUnsaved) => request.answer_unsaved(entry),
+            false => request.answer(entry),
         }
         if fails {
             self.workload.model().room_fails(self.cx.name(), &state[self.saved..]);

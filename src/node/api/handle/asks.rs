@@ -52,7 +52,7 @@ impl<T> Handle<T> {
     ///
     /// The call has a key, which the task's checkpoints keep together with the first answer. A
     /// repetition gets that answer. Only if the state has lost the call too does the task handle
-    /// it again. So answer with [`Request::answer_when_saved`](crate::Request::answer_when_saved),
+    /// it again. So answer with [`Request::answer`](crate::Request::answer),
     /// and no answered call is lost or doubled.
     ///
     /// If you drop the future, the task may still handle the call.

@@ -117,7 +117,7 @@ impl<T> Handle<T> {
 
 impl<E> Subscribing<E> {
     /// Delivers each event only when the state of its step is saved, as for
-    /// [`Request::answer_when_saved`](crate::Request::answer_when_saved). By default, events come
+    /// [`Request::answer`](crate::Request::answer). By default, events come
     /// at once, and may be [rolled back](Update::RolledBack).
     ///
     /// Use saved events for facts, and the default for output that a screen can take back. In a

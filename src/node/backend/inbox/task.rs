@@ -226,7 +226,7 @@ impl InboxState {
         let is_write = match &request.message {
             InboxRequest::Send(signal) | InboxRequest::Forward(signal) => {
                 if !self.inbox.push(signal.clone()) {
-                    request.answer(InboxReply { is_full: true, ..InboxReply::default() });
+                    request.answer_unsaved(InboxReply { is_full: true, ..InboxReply::default() });
                     return false;
                 }
                 if matches!(request.message, InboxRequest::Forward(_)) {
@@ -259,14 +259,14 @@ impl InboxState {
                 }
                 InboxRequest::Fetch(filter) => {
                     let page = self.page(filter);
-                    request.answer(page);
+                    request.answer_unsaved(page);
                 }
                 InboxRequest::List { has_ended } => {
                     let last_reads = if *has_ended { &self.last_reads[..] } else { &[] };
                     let ids = Listed::of(&self.inbox, last_reads).encode();
-                    request.answer(InboxReply { ids, ..InboxReply::default() });
+                    request.answer_unsaved(InboxReply { ids, ..InboxReply::default() });
                 }
-                _ => request.answer(InboxReply::default()),
+                _ => request.answer_unsaved(InboxReply::default()),
             }
         }
         self.unanswered.drain(..self.unanswered.len().saturating_sub(WATCHERS));

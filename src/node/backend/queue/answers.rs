@@ -70,22 +70,22 @@ impl QueueState {
         let save_within = match action {
             Query(query) => {
                 let page = listing::answer(&self.queue, node, query);
-                request.answer(page);
+                request.answer_unsaved(page);
                 return Ok(());
             }
             &CancelledAfter(last) => {
-                request.answer(Cancelled::after(&self.queue, last));
+                request.answer_unsaved(Cancelled::after(&self.queue, last));
                 return Ok(());
             }
             HoldBack(kind, ms) => {
                 let delay = Duration::from_millis(*ms).min(MAX_ADMISSION_DELAY);
                 self.gates.hold_back(&mut self.queue, kind, name, node.clock.boot() + delay);
                 self.pace.hurry(delay);
-                request.answer(None::<Found>);
+                request.answer_unsaved(None::<Found>);
                 return Ok(());
             }
             &NextAbove(priority) => {
-                request.answer(self.next_above(node, priority));
+                request.answer_unsaved(self.next_above(node, priority));
                 return Ok(());
             }
             Action::Retry { limit: (key, max), undo } => {
@@ -243,7 +243,7 @@ impl QueueState {
             missed_run(known.as_ref(), call).filter(|it| follow.is_none() && !it.is_expired);
         if let Some(last) = missed.filter(|_| waiting.is_none()) {
             let found = Found { started: true, ..Found::ready(last.run.uuid, last.kind.clone()) };
-            return request.answer(Some(found));
+            return request.answer_unsaved(Some(found));
         }
         let found = match (waiting, cancelled.filter(|(run, _)| !has_started(*run)), joined) {
             (Some(waiter), ..) => {
@@ -267,7 +267,7 @@ impl QueueState {
             }
             (None, None, None) => None,
         };
-        request.answer(found);
+        request.answer_unsaved(found);
     }
 }
 

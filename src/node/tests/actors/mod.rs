@@ -4,6 +4,7 @@ mod alarms;
 mod crashes;
 mod dead_letters;
 mod deletion;
+mod fields;
 mod flows;
 mod following;
 mod lives;

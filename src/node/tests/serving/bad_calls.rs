@@ -76,7 +76,7 @@ impl Run for Late {
                 cx.checkpoint(&count).await?;
             }
             sleep(Duration::from_millis(5)).await;
-            request.into_iter().for_each(|request| request.answer_when_saved(count));
+            request.into_iter().for_each(|request| request.answer(count));
         }
     }
 }
@@ -113,7 +113,7 @@ impl Task for Timed {
         let end = *end.get_or_insert(cx.now() + 2 * SOON);
         if let Some(request) = cx.receive_until::<()>(end).await {
             *count += 1;
-            request.answer_when_saved(());
+            request.answer(());
         }
         Ok(if cx.now() >= end { Step::Done(*count) } else { Step::More })
     }

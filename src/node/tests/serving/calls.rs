@@ -217,7 +217,9 @@ impl Run for Barrier {
         loop {
             match cx.receive::<bool>().await {
                 Some(request) if request.message => waiting.push(request),
-                Some(request) => waiting.drain(..).chain([request]).for_each(|it| it.answer(())),
+                Some(request) => {
+                    waiting.drain(..).chain([request]).for_each(|it| it.answer_unsaved(()))
+                }
                 None => {}
             }
             cx.checkpoint(&()).await?;
@@ -252,7 +254,7 @@ impl Task for Proxy {
     async fn step(&self, cx: &mut Cx, (): &(), (): &mut ()) -> Result<Step<()>> {
         let Some(request) = cx.receive::<()>().await else { return Ok(Step::More) };
         let slow = cx.child::<Count>("slow", CountTo { end: 1, pause_ms: 700 }).await?;
-        request.answer(cx.wait(&slow).await?.at);
+        request.answer_unsaved(cx.wait(&slow).await?.at);
         Ok(Step::More)
     }
 }

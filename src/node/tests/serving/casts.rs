@@ -137,7 +137,7 @@ impl Task for Delegator {
             cx.wait(&child).await?;
             numbers.push(pause_ms);
         }
-        request.answer(numbers.clone());
+        request.answer_unsaved(numbers.clone());
         Ok(Step::More)
     }
 }

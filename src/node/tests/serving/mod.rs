@@ -1,5 +1,6 @@
 //! Tasks that answer calls and emit events, while they move, crash, sleep and end.
 
+mod answers;
 mod bad_calls;
 mod calls;
 mod casts;
@@ -51,23 +52,23 @@ async fn serve(cx: &Cx, request: Request<Ask>, numbers: &mut Vec<u64>) -> Result
         cx.emit(&n)?;
     }
     match &ask {
-        Ask::Write(_) | Ask::Last(_) => request.answer_when_saved(numbers.clone()),
-        Ask::Slow(n, _) => request.answer_when_saved(vec![*n]),
+        Ask::Write(_) | Ask::Last(_) => request.answer(numbers.clone()),
+        Ask::Slow(n, _) => request.answer(vec![*n]),
         Ask::Fail(_) => {
-            request.answer_when_saved(numbers.clone());
+            request.answer(numbers.clone());
             sleep(Duration::from_millis(50)).await;
             return Err(Error::retry("a bug"));
         }
         Ask::Burst(count, len) => {
             (0..*count).try_for_each(|_| cx.emit(&"x".repeat(*len)).map(drop))?;
-            request.answer_when_saved(numbers.clone());
+            request.answer(numbers.clone());
         }
         Ask::Bad => {
             numbers.push(0);
             return Err(Error::retry("a bad message"));
         }
-        Ask::Echo(text) => request.answer(text.clone()),
-        Ask::Unsaved(_) | Ask::Read => request.answer(numbers.clone()),
+        Ask::Echo(text) => request.answer_unsaved(text.clone()),
+        Ask::Unsaved(_) | Ask::Read => request.answer_unsaved(numbers.clone()),
     }
     Ok(matches!(ask, Ask::Last(_)))
 }
@@ -113,7 +114,7 @@ impl Run for Hall {
                         numbers.push(n);
                         cx.checkpoint_now(&numbers).await?;
                     }
-                    request.answer(numbers.clone());
+                    request.answer_unsaved(numbers.clone());
                 }
                 // No checkpoint here: `receive` asks for one.
                 Some(request) => _ = serve(cx, request, &mut numbers).await?,

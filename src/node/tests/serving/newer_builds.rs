@@ -22,7 +22,7 @@ impl Task for NextRoom {
         if let NextAsk::Write(n) | NextAsk::Added(n) = request.message {
             numbers.push(n);
         }
-        request.answer_when_saved(numbers.clone());
+        request.answer(numbers.clone());
         Ok(Step::More)
     }
 }

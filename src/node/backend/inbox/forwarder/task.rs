@@ -166,7 +166,7 @@ impl Task for Forwarder {
             drop(node);
             if !matches!(next, Ok(Next::Save)) {
                 // Also after an error: the letters are safe, and the next attempt takes them on.
-                state.unanswered.drain(..).for_each(|request| request.answer(true));
+                state.unanswered.drain(..).for_each(|request| request.answer_unsaved(true));
             }
             let pause = match next? {
                 Next::Save => {
@@ -270,7 +270,7 @@ impl State {
         for Letter { next, signal, .. } in &self.letters {
             import::forward(client, next, signal).await;
         }
-        self.unanswered.drain(..).for_each(|request| request.answer(true));
+        self.unanswered.drain(..).for_each(|request| request.answer_unsaved(true));
         Ok(true)
     }
 
@@ -300,7 +300,7 @@ impl State {
             let Letter { signal, next, not_for, .. } = request.message.clone();
             if !self.knows(signal.id) {
                 if !has_capacity(self.letters.iter().map(|letter| &letter.signal), &signal) {
-                    request.answer(false);
+                    request.answer_unsaved(false);
                     continue;
                 }
                 self.letters.push(Letter::new(signal, next, not_for));
