@@ -107,6 +107,9 @@ impl From<HandleError> for ApiError {
                 "not_ready",
                 "this node is joining, draining or isolated: send the command through another node",
             ),
+            HandleError::NoMajority(why) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_majority", why)
+            }
             HandleError::Ended => refused(
                 "the task has ended already; only a failed task can be retried or dismissed",
             ),
@@ -124,6 +127,7 @@ impl From<RunError> for ApiError {
         match error {
             RunError::Store(error) => Self::store_unavailable(&error),
             RunError::NotReady => HandleError::NotReady.into(),
+            RunError::NoMajority(why) => HandleError::NoMajority(why).into(),
             RunError::TimedOut => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "timed_out",
@@ -141,6 +145,7 @@ impl From<ControlError> for ApiError {
         match error {
             ControlError::Store(error) => Self::store_unavailable(&error),
             ControlError::Closed(closed) => closed.into(),
+            ControlError::NoMajority(why) => HandleError::NoMajority(why).into(),
             ControlError::InvalidKey(_) => Self::bad_request(error),
             _ => Self::new(StatusCode::CONFLICT, "refused", error),
         }

@@ -78,7 +78,7 @@
 //! | 409 | `refused`, `inbox_full` |
 //! | 429 | `busy` |
 //! | 500 | `redaction_failed` |
-//! | 503 | `not_ready`, `unavailable`, `store_unavailable` |
+//! | 503 | `not_ready`, `no_majority`, `unavailable`, `store_unavailable` |
 //! | 504 | `timed_out` |
 //!
 //! # The page

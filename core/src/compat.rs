@@ -56,6 +56,8 @@ pub enum Feature {
     LockQueues,
     /// Tells a deleted actor from a closed one (Rule 50).
     ActorDeletion,
+    /// Tells peers which members it counts (Rule 51).
+    Rosters,
 }
 
 impl NodeRecord {
@@ -85,6 +87,7 @@ impl NodeRecord {
             orders_restarts: true,
             serves: true,
             orders_holders: true,
+            shares_roster: true,
         }
     }
 
@@ -102,6 +105,7 @@ impl NodeRecord {
             Feature::HolderKinds | Feature::LockQueues | Feature::ActorDeletion => {
                 self.orders_holders
             }
+            Feature::Rosters => self.shares_roster,
             Feature::Serving => self.serves,
             Feature::Deltas => self.applies_deltas,
             // 0.2.0 announces all of these with one flag.

@@ -52,6 +52,7 @@ pub mod reason;
 pub mod reconcile;
 pub mod record;
 pub mod restart;
+pub mod roster;
 pub mod rows;
 pub mod seeds;
 pub mod stored;

@@ -63,7 +63,7 @@ pub struct TickOutcome {
 }
 
 impl Members {
-    pub(super) const MAX: usize = 4096;
+    pub(crate) const MAX: usize = 4096;
     /// The most sessions that are known only from other nodes' reports.
     pub(super) const MAX_SECOND_HAND: usize = Self::MAX / 2;
 
@@ -378,6 +378,20 @@ impl Members {
         let window = self.timing.unreachable_after() + self.lag;
         let is_reachable = |peer: &Peer| peer.gone.is_none() && now.since(peer.last_seen) <= window;
         self.peers.get(session).is_some_and(is_reachable)
+    }
+
+    /// Whether a peer has shown a recent sign of life, and this node can reach it too (Rule 51).
+    pub(crate) fn hears(&self, now: Time, session: &SessionId) -> bool {
+        let window = self.timing.heard_for() + self.lag * 2;
+        let is_recent = |at: Time| now.since(at) < window;
+        // In a large cluster, each peer echoes only rarely.
+        let is_reached = |peer: &Peer| {
+            peer.linked
+                || peer.last_echoed_at.is_some_and(is_recent)
+                || peer.relay.as_ref().is_some_and(|(_, at)| is_recent(*at))
+        };
+        let is_heard = |it: &Peer| it.gone.is_none() && is_recent(it.last_seen) && is_reached(it);
+        self.last_echoed_at.is_some_and(is_recent) && self.peers.get(session).is_some_and(is_heard)
     }
 
     pub fn has_ever_echoed(&self, session: &SessionId) -> bool {

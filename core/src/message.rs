@@ -19,6 +19,7 @@ use super::lease::Epoch;
 use super::limits;
 use super::record::NodeState;
 use super::restart::RestartStatus;
+use super::roster::RosterReport;
 use super::time::Time;
 use super::timeline::FlowRecord;
 use super::votes::{Ballot, Denial};
@@ -289,6 +290,16 @@ pub enum Message {
         /// Replaces the sender's last status.
         status: Box<RestartStatus>,
     },
+    /// Asks for the recipient's roster (Rule 51). This message and the next go only to nodes with `Feature::Rosters`.
+    AskRoster {
+        /// The [age](RosterReport::age) of the sender's roster, if it has one. Only a newer roster is sent.
+        age: Option<Duration>,
+    },
+    /// Answers [`Message::AskRoster`].
+    Roster {
+        /// `None` if neither node has a roster.
+        roster: Option<RosterReport>,
+    },
     /// Asks the recipient to keep only a short record (a tombstone) of each of these runs (Rule 32). This message and
     /// the next three go only to nodes that support `Feature::Retirement`.
     Retired {
@@ -358,6 +369,7 @@ impl Message {
     pub(crate) const fn needed_feature(&self) -> Option<Feature> {
         match self {
             Self::Restart { .. } => Some(Feature::Restarts),
+            Self::AskRoster { .. } | Self::Roster { .. } => Some(Feature::Rosters),
             Self::Retired { .. }
             | Self::ArchiveOffer
             | Self::ArchivePull { .. }

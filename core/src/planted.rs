@@ -26,6 +26,10 @@ pub enum Bug {
     TwoVotes,
     /// A node starts a claimed task without first asking its peers (Rule 13).
     Unsettled,
+    /// A node confirms calls although it hears no majority of the members (Rule 51).
+    MinorityConfirms,
+    /// A new run starts after a timeout, although too few peers have answered (Rule 51).
+    StartUnanswered,
     /// A task is handed over while its step still runs (Rule 15).
     MovedBeforeStopped,
     /// After a handover, a task resumes from its last commit, not from where it stopped (Rule 18).

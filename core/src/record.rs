@@ -163,6 +163,9 @@ pub struct NodeRecord {
     /// Announces fair locks with fixed tokens, registrations that replace a holder, and the deletion of actors.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_holders: bool,
+    /// Announces that the node tells its peers which members it counts (Rule 51).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_roster: bool,
 }
 
 impl NodeRecord {

@@ -163,6 +163,17 @@ impl Timing {
         self.fence_after.min(self.silence_floor / 2)
     }
 
+    /// How long after its last sign of life a member still counts as heard (Rule 51).
+    pub(crate) fn heard_for(&self) -> Duration {
+        self.echo_validity().max(self.convergence())
+    }
+
+    /// How long a minority of several nodes can confirm after a split. Its nodes pass old heartbeats on to each other.
+    #[doc(hidden)]
+    pub fn split_noticed_within(&self) -> Duration {
+        self.heard_for().saturating_add(self.convergence())
+    }
+
     /// The time in which gossip reaches every node, if at most 20 % of datagrams are lost.
     #[doc(hidden)]
     pub fn convergence(&self) -> Duration {

@@ -18,6 +18,7 @@ use rand::seq::IteratorRandom;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use crate::accounts::{self, Accounts, Banking};
 use crate::calls::{self, Call};
 use crate::clock::SimClock;
 use crate::consumers::{self, Consumers, Consuming, Stop};
@@ -89,6 +90,7 @@ pub(crate) struct Told {
     /// The registrations that ended because another holder won: name, process and epoch.
     pub(crate) displaced: BTreeSet<(String, Life, u64)>,
     pub(crate) locks: Locks,
+    pub(crate) accounts: Accounts,
     pub(crate) consumers: Consumers,
     /// What became of calls to processes, by their questions.
     pub(crate) calls: BTreeMap<u64, Call>,
@@ -133,6 +135,7 @@ pub(crate) struct Site {
     pub(crate) consuming: Consuming,
     pub(crate) holding: Holding,
     pub(crate) locking: Locking,
+    pub(crate) banking: Banking,
     pub(crate) mode: Mode,
     pub(crate) database: Arc<Database>,
     pub(crate) workload: Option<Arc<Workload>>,
@@ -202,6 +205,7 @@ impl Site {
             consuming: scenario.consumers,
             holding: scenario.names,
             locking: scenario.locks,
+            banking: scenario.accounts,
             mode: scenario.mode,
             database,
             timing: scenario.timing(),
@@ -311,6 +315,9 @@ pub(crate) async fn process(site: Arc<Site>, host: String, address: Ipv4Addr) {
         tokio::spawn(calls::ask(site.clone(), node.clone()));
     }
     locks::spawn_contenders(&site, &node, &life);
+    if site.banking.count > 0 {
+        tokio::spawn(accounts::serve_client(site.clone(), node.clone(), life.clone()));
+    }
     if let Some(workload) = &site.workload {
         tokio::spawn(workload.clone().start_schedule(node.clone()));
     }
@@ -365,6 +372,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         (_, Fields::Aliased) => node.task(Reshaped::<Aliased>::new(count)),
     };
     let node = consumers::declare(node, site, life, &setup);
+    let node = accounts::register(node, site);
     let is_before_store =
         Duration::from_nanos(site.fabric.now()).as_secs() < site.database.wire().added_s;
     let mode = if is_before_store { Mode::Available } else { site.mode };

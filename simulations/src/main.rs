@@ -6,6 +6,7 @@ compile_error!(
      do not override RUSTFLAGS, or add the flag"
 );
 
+mod accounts;
 mod calls;
 mod clock;
 mod consumers;

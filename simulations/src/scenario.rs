@@ -18,6 +18,7 @@ pub(crate) use self::fault::{ANY, Dropped, Fault, FaultKind, HOLDER, OLDEST};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::promise::{Promise, Share};
 pub(crate) use self::setup::{Setup, Symbols};
+use crate::accounts::Banking;
 use crate::consumers::Consuming;
 use crate::fabric::{Nanos, nanos};
 use crate::locks::Locking;
@@ -86,6 +87,8 @@ pub(crate) struct Scenario {
     pub(crate) locks: Locking,
     #[serde(default)]
     pub(crate) consumers: Consuming,
+    #[serde(default)]
+    pub(crate) accounts: Banking,
     #[serde(default)]
     pub(crate) network: Weather,
     /// The wire to the store, in the mode `external`.

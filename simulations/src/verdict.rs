@@ -1,5 +1,6 @@
 //! What was observed against what was promised.
 
+mod accounts;
 mod declared;
 mod excuses;
 mod f1;
@@ -317,6 +318,8 @@ pub(crate) struct Verdict {
     pub(crate) gaps: Vec<Gap>,
     pub(crate) work: Work,
     pub(crate) locks: LockWindows,
+    /// For each confirmation that a split has undone, how long after the split a minority gave it.
+    pub(crate) unnoticed: Vec<Nanos>,
     /// How often each invariant had something to hold of.
     pub(crate) checks: BTreeMap<Invariant, u64>,
     /// The cases that are not among the `checks`, because a rule was waived.
@@ -417,6 +420,7 @@ pub(crate) fn judge(
     v1::judge(&mut verdict, record, circumstances);
     n1::judge(&mut verdict, circumstances);
     locks::judge(&mut verdict, circumstances);
+    accounts::judge(&mut verdict, circumstances);
     v2::judge(&mut verdict, holders, circumstances);
     v5::judge(&mut verdict, record, circumstances);
     v7::judge(&mut verdict, record, circumstances);

@@ -371,7 +371,8 @@ impl<'a> World<'a> {
         }
         let has_contenders =
             |host: &String| self.site.life(host).is_some_and(|it| told.locks.has_contenders(&it));
-        if running.iter().any(has_contenders) {
+        let has_unread_accounts = told.accounts.statements.len() < self.scenario.accounts.count;
+        if has_unread_accounts || running.iter().any(has_contenders) {
             return false;
         }
         let held = |host: &String| self.site.life(host).and_then(|life| told.held.get(&life));

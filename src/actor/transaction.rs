@@ -1,11 +1,11 @@
 //! Runs a handler or the alarm, and keeps all of its changes or none.
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt;
-use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::adapter::Memory;
@@ -21,6 +21,7 @@ use crate::inspect::serving::ALARM;
 use crate::node::Transaction;
 use crate::post::{Message, Request, Undelivered};
 use crate::rules::limits;
+use crate::task::majority_wait::TimeLimit;
 use crate::task::{Cx, MAX_ACTOR_STATE};
 
 /// The most bytes of a closed actor's state, and of its keys. Both fit into an output.
@@ -183,11 +184,12 @@ impl<A: Actor> Adapter<A> {
         code: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let limit = self.0.timeout();
-        match timeout(limit, AssertUnwindSafe(transaction.run(code)).catch_unwind()).await {
-            Ok(result) => {
+        let running = pin!(AssertUnwindSafe(transaction.run(code)).catch_unwind());
+        match TimeLimit::new(limit).run(running).await {
+            Some(result) => {
                 result.unwrap_or_else(|panic| Err(Error::panicked("the handler", &*panic)))
             }
-            Err(_) => Err(Error::retry(format!(
+            None => Err(Error::retry(format!(
                 "the handler timed out after {limit:?} (`Actor::timeout`)"
             ))),
         }

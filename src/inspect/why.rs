@@ -377,6 +377,8 @@ impl Facts<'_> {
                 .advise("check the connections to the other nodes, and the disks of those nodes")
                 .urgent_if(is_long),
             (Some(Held::Overload), _) => Why::calm("overloaded", text).advise("check the node's CPU limit and the load of its machine"),
+            (Some(Held::Majority), _) => Why::calm("no_majority", text)
+                .advise("check the node's network, and see `handover status`"),
             (Some(Held::Permit), _) => {
                 Why::calm("unheard", text).advise("check the node's network")
             }
@@ -611,6 +613,7 @@ pub(crate) fn waits_for(account: &Account) -> Option<String> {
     Some(match (&account.held, account.children.first()) {
         (Some(Held::Replica), _) => "another node to acknowledge its forced checkpoint".to_owned(),
         (Some(Held::Overload), _) => "its node to catch up with more urgent work".to_owned(),
+        (Some(Held::Majority), _) => "its node to hear a majority of the members".to_owned(),
         (Some(Held::Permit), _) => "peers to acknowledge its node's heartbeats again".to_owned(),
         (Some(Held::Paused(target)), _) => format!("{target} to be resumed"),
         (Some(Held::Limit), _) => {

@@ -119,6 +119,10 @@ struct Throttled {
     since: Time,
     /// The length of the earlier waits.
     before: Duration,
+    /// How many calls wait for a majority, and since when. They count as `paused` too.
+    majority: (usize, Time),
+    /// The length of the earlier waits for a majority.
+    majority_before: Duration,
 }
 
 impl Throttled {
@@ -155,6 +159,8 @@ pub(crate) enum Held {
     Replica,
     /// The node has no permit (Rule 17).
     Permit,
+    /// The node hears no majority of the members, which a call or the run's end needs (Rule 51).
+    Majority,
     /// The node delays steps to catch up (Rule 37).
     Overload,
     /// The external store has not answered.
@@ -202,6 +208,7 @@ pub(crate) enum Wait {
     Resume(Target),
     /// The turn of an undo for a slot.
     Slot(Limit),
+    Majority,
 }
 
 impl Account {
@@ -269,6 +276,33 @@ impl Account {
             if it.waits() { it.before + now.since(it.since) } else { it.before }
         };
         self.throttled.as_deref().map_or(Duration::ZERO, total)
+    }
+
+    pub(super) fn awaits_majority(&self) -> bool {
+        self.throttled.as_deref().is_some_and(|it| it.majority.0 > 0)
+    }
+
+    /// The total time for which the task has waited for a majority, on this node.
+    pub(super) fn waited_for_majority(&self, now: Time) -> Duration {
+        let total = |it: &Throttled| match it.majority {
+            (0, _) => it.majority_before,
+            (_, since) => it.majority_before + now.since(since),
+        };
+        self.throttled.as_deref().map_or(Duration::ZERO, total)
+    }
+
+    /// Counts a wait for a majority that `begins`, or else ends.
+    fn count_majority_wait(&mut self, now: Time, begins: bool) {
+        let waited = self.waited_for_majority(now);
+        let count = |calls: usize| if begins { calls + 1 } else { calls - 1 };
+        self.throttle(now, |it| {
+            (it.paused, it.majority) = (count(it.paused), (count(it.majority.0), now));
+            it.majority_before = waited;
+        });
+        match self.awaits_majority() {
+            true => self.held = Some(Held::Majority),
+            false => drop(self.held.take_if(|held| *held == Held::Majority)),
+        }
     }
 
     fn is_throttled(&self) -> bool {
@@ -414,6 +448,7 @@ impl<'a> Waiting<'a> {
                 account.held = Some(Held::Slot(*limit));
                 account.throttle(shared.clock.boot(), |it| it.paused += 1);
             }
+            Wait::Majority => account.count_majority_wait(shared.clock.boot(), true),
             Wait::IdleRate => account.throttled.get_or_insert_default().idle += 1,
             Wait::Call => account.calls += 1,
             Wait::LongCall => account.long_calls += 1,
@@ -442,6 +477,7 @@ impl Drop for Waiting<'_> {
                 account.held.take_if(|held| matches!(held, Held::Paused(_) | Held::Slot(_)));
                 return account.throttle(self.shared.clock.boot(), |it| it.paused -= 1);
             }
+            Wait::Majority => return account.count_majority_wait(self.shared.clock.boot(), false),
             Wait::IdleRate => return account.throttled.get_or_insert_default().idle -= 1,
             Wait::Call => return account.calls -= 1,
             Wait::LongCall => return account.long_calls -= 1,

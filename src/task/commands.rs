@@ -32,6 +32,10 @@ pub(crate) struct LoopCommands {
     pub(crate) commits: u64,
     /// The newest commit that as many replicas hold as can be asked for.
     pub(crate) acknowledged: Option<Position>,
+    /// The saved answers and events of that commit must not leave yet (Rule 51).
+    pub(crate) is_unconfirmed: bool,
+    /// The answer to `Event::EndRequested`.
+    pub(crate) may_end: Option<bool>,
     /// The epoch that an external store has given, for as long as it accepts this copy.
     pub(crate) token: Option<Epoch>,
     /// Counts the permissions to leave a wait.
@@ -49,6 +53,8 @@ impl LoopCommands {
             is_urgent: false,
             commits: 0,
             acknowledged: None,
+            is_unconfirmed: false,
+            may_end: None,
             token: None,
             wakes: 0,
             is_blamed,

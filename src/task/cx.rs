@@ -354,8 +354,7 @@ impl Cx {
     /// effect that must happen once across runs, use an id from your own data as the key.
     ///
     /// Each child and each scheduled run has its own keys, which stay the same if the step that
-    /// started it repeats. During a partition, each side can start its own run of a new task, with
-    /// different keys.
+    /// started it repeats.
     ///
     /// Send the same request under the same key. A request such as "all unpaid invoices" can change
     /// between attempts. Save the list in the state, call [`Cx::checkpoint_now`], and send the

@@ -25,6 +25,7 @@ pub(crate) mod inputs;
 mod kinds;
 pub(crate) mod last;
 mod line;
+pub(crate) mod majority_wait;
 mod messages;
 mod meter;
 mod overdue;

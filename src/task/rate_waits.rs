@@ -41,7 +41,10 @@ impl RateWaits {
             loop {
                 let pause = shared.paused_by();
                 // A pause wakes no call that waits, so that call cannot note it.
-                let is_held = || pause.is_some() && shared.account.lock().waits();
+                let is_held = || {
+                    let account = shared.account.lock();
+                    (pause.is_some() && account.waits()) || account.awaits_majority()
+                };
                 let held = is_held().then(|| self.begin());
                 let left = limit.saturating_sub(began.elapsed().saturating_sub(self.total()));
                 if left.is_zero() {

@@ -43,7 +43,7 @@ pub enum Reconciled<S> {
     /// values are compared, and otherwise their numbers of steps. The surviving copy wins a tie.
     ///
     /// Before that, a branch wins if it alone has sent saved answers or saved events that the other
-    /// branch lacks.
+    /// branch lacks. If both may have, the branch from the side of the majority wins.
     MoreProgress,
     /// The state of the surviving copy.
     Mine,
@@ -81,13 +81,15 @@ impl<S> Reconciled<S> {
 }
 
 /// Has a kind's code choose between branches, two at a time. Where it fails or panics, or there is none, the
-/// default decides.
+/// default decides. `had_majority` is about the first branch.
 pub(super) fn choose(
     kind: Option<&Registered>,
     spec: &Spec,
     branches: Vec<(Header, Bytes)>,
     limits: Limits,
+    had_majority: Option<bool>,
 ) -> Option<Side> {
+    let first = branches.first().map(|(header, _)| header.writer.clone());
     reconcile(branches, |mine, theirs| {
         let ((mine, my_attachment), (theirs, their_attachment)) = (detach(mine), detach(theirs));
         match kind.map_or(Choice::MoreProgress, |kind| ask(kind, spec, (&mine, &theirs), limits)) {
@@ -95,6 +97,7 @@ pub(super) fn choose(
                 match by_promises(
                     (&mine.header, &my_attachment),
                     (&theirs.header, &their_attachment),
+                    had_majority.filter(|_| first.as_ref() == Some(&mine.header.writer)),
                 ) {
                     Ordering::Greater => Choice::Mine,
                     Ordering::Less => Choice::Theirs,

@@ -283,6 +283,7 @@ impl Runner {
         mode: Mode,
         epoch: Epoch,
         branches: Vec<(Header, Bytes)>,
+        had_majority: Option<bool>,
     ) {
         let (kind, limits) = (self.config.kinds.prepare(&mut spec), self.config.kinds.limits());
         let events = self.events.clone();
@@ -290,7 +291,7 @@ impl Runner {
             let chosen = match mode {
                 // The store has accepted one line alone, and says at the next claim whether it is this one.
                 Mode::External => crate::rules::reconcile::reconcile(branches, |_, _| Choice::Mine),
-                _ => reconcile::choose(kind.as_ref(), &spec, branches, limits),
+                _ => reconcile::choose(kind.as_ref(), &spec, branches, limits, had_majority),
             };
             Event::Reconciled { name: spec.name, epoch, chosen }
         };
@@ -383,21 +384,30 @@ impl Runner {
         position: Position,
         replicas: usize,
         wanted: usize,
+        is_confirmed: bool,
     ) {
         if let Some(entry) = self.tasks.get(name)
             && replicas >= wanted.min(1)
             && entry.hold.is_none()
         {
             entry.commands.send_if_modified(|commands| {
-                let newer = commands.acknowledged < Some(position);
+                let newer = (commands.acknowledged, !commands.is_unconfirmed)
+                    < (Some(position), is_confirmed);
                 if newer {
-                    commands.acknowledged = Some(position);
+                    (commands.acknowledged, commands.is_unconfirmed) =
+                        (Some(position), !is_confirmed);
                 }
                 // Most tasks never wait for an acknowledgement, and need not wake for one.
                 let Shared { has_forced, reader, inbox, .. } = &*entry.shared;
                 let waits = has_forced.load(Ordering::Relaxed) || reader.get().is_some();
                 newer && (waits || inbox.desk().is_used())
             });
+        }
+    }
+
+    pub(crate) fn permit_end(&self, name: &Name, is_granted: bool) {
+        if let Some(entry) = self.tasks.get(name) {
+            entry.commands.send_modify(|commands| commands.may_end = Some(is_granted));
         }
     }
 

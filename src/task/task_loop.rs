@@ -87,6 +87,8 @@ pub(crate) struct Past {
     pub(crate) ends_declaration: bool,
     /// No other build is left to try the task, if this build cannot read it.
     pub(crate) is_last_build: bool,
+    /// The task confirms nothing while its node lacks a majority (Rule 51).
+    pub(crate) needs_majority: bool,
 }
 
 #[cfg(any(test, feature = "testing"))]
@@ -669,12 +671,13 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
         Span::current().record("epoch", commands.lease.epoch.0);
     }
     let (halt, commits, acknowledged) = (commands.halt, commands.commits, commands.acknowledged);
+    let confirmed = acknowledged.filter(|_| !commands.is_unconfirmed);
     // Release the lock before answers are sent, because the control loop may be waiting to write the commands.
     drop(commands);
     if *awaited <= acknowledged {
         *awaited = None;
     }
-    acknowledged.into_iter().for_each(|position| line.acknowledged(position));
+    confirmed.into_iter().for_each(|position| line.acknowledged(position));
     (halt, commits)
 }
 

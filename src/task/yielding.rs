@@ -63,6 +63,11 @@ pub(crate) async fn yielding_since<F: Future>(began: Instant, call: Pin<&mut F>)
     }
 }
 
+/// The task whose step is the caller.
+pub(super) fn current_step() -> Option<Arc<Shared>> {
+    STEP.try_with(Arc::clone).ok()
+}
+
 /// Whether the caller is a step of one of the library's own tasks, such as a schedule.
 pub(crate) fn is_internal_step() -> bool {
     STEP.try_with(|shared| shared.spec.kind.is_internal()).unwrap_or(false)

@@ -433,7 +433,7 @@ impl Bench {
             (Event::RetryDelay { .. }, _) => {}
             (Event::Committed { .. }, _) if self.setup.has_store => {}
             (Event::Committed { header, .. }, Some(old)) => {
-                old.replicated(&header.name, header.position, 1, 1);
+                old.replicated(&header.name, header.position, 1, 1, true);
             }
             _ => self.old_copy = None,
         }
@@ -445,7 +445,7 @@ impl Bench {
         else {
             return;
         };
-        runner.replicated(name, *position, 1, 1);
+        runner.replicated(name, *position, 1, 1, true);
         let forced =
             if is_forced { commits.len() + 1 } else { commits.last().map_or(0, |it| it.forced) };
         let mut log = self.probe.lock();

@@ -215,7 +215,8 @@ Example:
     #[command(after_help = "\
 After a full restart, the node and its peers continue from older states. A node that has not met
 its cluster starts without it: send the command to that node, and only if no other node runs.
-With the id of a lost peer that is gone for good, the command only ends its report in `status`.
+A node without a majority stops counting the members that it misses: be sure that they are gone.
+With the id of a lost peer, all nodes stop counting that peer, and `status` stops reporting it.
 
 Example:
   handover stop-waiting shop-1")]

@@ -54,6 +54,8 @@ pub enum Action {
     ImportStage(crate::import::ImportStage),
     /// Set whether the cluster is still resuming from its disks, so that lookups may miss some runs (Rule 14).
     SetResuming(bool),
+    /// This node has lost (`false`) or regained its majority, without which callers must wait (Rule 51).
+    SetMajority(bool),
     /// Start a task's loop on this node.
     Start {
         spec: Spec,
@@ -89,6 +91,13 @@ pub enum Action {
         epoch: Epoch,
         /// The checkpoints to choose from. The winner's comes first, if it has one.
         branches: Vec<(Header, Bytes)>,
+        /// Whether the winner's branch was written with a majority. `None` if the task needs none (Rule 51).
+        had_majority: Option<bool>,
+    },
+    /// Answers `Event::EndRequested`. A task that is refused stops without its last step.
+    PermitEnd {
+        name: Name,
+        is_granted: bool,
     },
     /// Commit every task's state at the end of its current step, even if no checkpoint is due.
     CommitAll,
@@ -108,6 +117,8 @@ pub enum Action {
         replicas: usize,
         /// The number of replicas that should get a copy. Zero if there is no peer.
         wanted: usize,
+        /// The commit's saved answers and events may leave. If not, the commit is reported again once they may (Rule 51).
+        is_confirmed: bool,
     },
     /// From now on, write a kind's states in this format version if possible: the newest that all nodes read.
     SetWriteVersion {

@@ -1,6 +1,7 @@
 //! The machine's input.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -186,8 +187,13 @@ pub enum Event {
     Rebalance(Rebalancing),
     /// The user cordons this node (`true`), or lets it accept tasks again (`false`).
     Cordon(bool),
-    /// The user stops waiting for absent nodes, after a full restart (Rule 14) or at this node's start (Rule 44).
+    /// The user stops waiting for absent nodes: at this node's start (Rule 44), in a minority (Rule 51), or after a full
+    /// restart (Rule 14).
     StopWaiting,
+    /// The user says that this node is gone for good (Rule 51).
+    NodeLost(NodeId),
+    /// All DNS names of the seeds have resolved, to these addresses (Rule 51).
+    SeedsListed(Vec<SocketAddr>),
     /// The latest answer from each seed address (Rule 44).
     SeedAnswers(Vec<SeedAnswer>),
     /// Whether there is evidence that other nodes cannot reach this joining node (Rule 44).
@@ -275,6 +281,11 @@ pub enum Event {
         epoch: Epoch,
         /// The number of consecutive failed attempts, including those on other nodes.
         failures: u32,
+    },
+    /// A task that serves calls asks whether it may end its run; answered by `Action::PermitEnd` (Rule 51).
+    EndRequested {
+        name: Name,
+        epoch: Epoch,
     },
     Ended {
         name: Name,

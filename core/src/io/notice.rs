@@ -238,6 +238,9 @@ pub enum CallError {
         /// This node.
         here: NodeId,
     },
+    /// This node hears no majority of the members (Rule 51). The text says which it misses. The call had no effect.
+    #[error("{0}")]
+    NoMajority(String),
     /// The name's last run must undo its work first (Rule 39). Nothing was started.
     #[error("the name's previous run is undoing its work: wait until it has ended")]
     Undoing,

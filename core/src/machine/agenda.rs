@@ -59,6 +59,7 @@ impl Task {
         self.evaluate_ack_wait(env);
         self.purge_if_stopped(env);
         self.evaluate_branches(env);
+        self.evaluate_confirmations(env);
         self.follow_parent_cancel(env);
         self.evaluate_command(env);
         self.track_release_time(env);

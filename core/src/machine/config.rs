@@ -74,6 +74,8 @@ pub struct MachineConfig {
     pub import: ImportStage,
     /// Whether a peer counts as dead when its port refuses a reconnection (Rule 5).
     pub trusts_refusals: bool,
+    /// Whether this node confirms nothing without a majority of the members (Rule 51).
+    pub requires_majority: bool,
     /// The most tasks of each kind that this node runs. A kind without an entry has no limit.
     pub kind_limits: BTreeMap<Kind, usize>,
     /// The kinds whose tasks a draining node finishes itself if it can.

@@ -118,7 +118,10 @@ impl Machine {
             Event::Rebalance(how) => self.env.on_rebalance(how),
             Event::Cordon(on) => self.on_cordon(on),
             Event::StopWaiting if self.awaits_cluster() => self.start_without_cluster(),
+            Event::StopWaiting if self.is_in_minority() => self.stop_counting(|_| true),
             Event::StopWaiting => self.env.skip_awaited_nodes(),
+            Event::NodeLost(node) => self.stop_counting(|it| *it == node),
+            Event::SeedsListed(listed) => self.on_seeds_listed(&listed),
             Event::SeedAnswers(answers) => self.env.boot.seed_answers = answers,
             Event::Unreachable(is_unreachable) => self.env.boot.is_unreachable = is_unreachable,
             Event::ReadyCheckPassed => self.set_check(CheckState::Passed),
@@ -165,6 +168,9 @@ impl Machine {
             }
             Event::BlamedWait { name, epoch, is_waiting: resting } => {
                 self.update(&name, |task, env| task.on_wait_changed(env, epoch, resting));
+            }
+            Event::EndRequested { name, epoch } => {
+                self.update(&name, |task, env| task.on_end_requested(env, epoch));
             }
             Event::Ended { name, epoch, outcome, last_state: last } => {
                 self.update(&name, |task, env| task.on_ended(env, epoch, outcome, last));
@@ -369,6 +375,8 @@ impl Machine {
                 self.update(&vote.name.clone(), |task, env| task.on_vote(env, from, vote));
             }),
             Message::Restart { status } => self.env.on_restart_status(from, *status),
+            Message::AskRoster { age } => self.env.on_roster_request(from, age),
+            Message::Roster { roster } => self.on_roster(from, roster),
             Message::Retired { tombstones } => self.on_tombstones(tombstones),
             Message::ArchiveOffer => self.env.on_archive_offer(from),
             Message::ArchivePull { from: bucket, digests, max_age: up_to } => {

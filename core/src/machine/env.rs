@@ -7,6 +7,7 @@ use super::config::MachineConfig;
 use super::handover::even_spread::EvenSpread;
 use super::handover::spreading::Spreading;
 use super::local::Local;
+use super::majority::Majority;
 use super::run::unacknowledged::AckWaits;
 use super::unresponsive::PeerWatches;
 use super::{
@@ -27,6 +28,7 @@ pub(crate) struct Env {
     pub config: MachineConfig,
     pub now: Now,
     pub members: Members,
+    pub majority: Majority,
     pub unresponsive: PeerWatches,
     pub forgotten: takeover::ForgottenSessions,
     pub evidence: evidence::PeerEvidence,
@@ -89,6 +91,7 @@ impl Env {
         Self {
             now,
             members,
+            majority: Majority::default(),
             unresponsive: PeerWatches::default(),
             forgotten: takeover::ForgottenSessions::new(now.at),
             evidence: evidence::PeerEvidence::default(),

@@ -8,6 +8,7 @@ use litemap::LiteMap;
 
 use super::activity::{Activity, StopReason};
 use super::phases::StoppedPhase;
+use super::run::confirmable::Confirmations;
 use super::run::replicate::Replicas;
 use crate::branch::{Ancestor, Branches, Header, Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
@@ -40,6 +41,7 @@ pub(crate) struct Local {
     /// A flow's record, as last reported by its loop on this node.
     pub flow_record: Option<Box<FlowRecord>>,
     pub replicas: Replicas,
+    pub confirmations: Confirmations,
     pub parking: Option<Box<Parking>>,
     /// The sessions whose live claims outrank this one, and when each claim was first seen (Rule 21).
     pub rivals: LiteMap<SessionId, Time>,
@@ -217,6 +219,7 @@ impl Local {
             latest_state: None,
             flow_record: None,
             replicas: Replicas::default(),
+            confirmations: Confirmations::default(),
             parking: None,
             rivals: LiteMap::new(),
             renumber_at: None,

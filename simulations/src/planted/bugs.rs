@@ -54,6 +54,21 @@ a = ['n1']
 lasts = 12
 ";
 
+/// Clients on all nodes. The isolated node takes the accounts over after 10 s.
+const ACCOUNTS: &str = "
+alone_after_ms = 10000
+[tasks]
+count = 0
+[accounts]
+count = 6
+[[fault]]
+kind = 'cut'
+at = 10
+jitter = 2
+a = ['n1']
+lasts = 30
+";
+
 const DRAIN: &str = "
 [[fault]]
 kind = 'drain'
@@ -236,6 +251,8 @@ fn cases() -> Vec<Case> {
         (Bug::FieldsDropped, Invariant::V7Work, 3, with(RENAMED)),
         (Bug::LockTokenRises, Invariant::N2, 3, with(STALLED_HOLDER)),
         (Bug::LockTokenRises, Invariant::N3, 3, with(STALLED_HOLDER)),
+        (Bug::MinorityConfirms, Invariant::M1, 3, format!("{BASE}{ACCOUNTS}")),
+        (Bug::StartUnanswered, Invariant::M2, 3, format!("{BASE}{ACCOUNTS}")),
         (Bug::FirstArguments, Invariant::D2, 3, TWO_BUILDS.to_owned()),
         (Bug::BranchDropped, Invariant::D3, 3, TWO_BUILDS.to_owned()),
         (Bug::NeverSpread, Invariant::D4, 3, one_build.clone()),
@@ -297,6 +314,15 @@ fn every_bug_is_caught_and_without_one_nothing_is() {
     });
     let missed = missed.into_inner().unwrap();
     assert!(missed.is_empty(), "nobody noticed {missed:?}");
+}
+
+/// Each side takes the other for killed, and so for no member. `minority-rejected` passes, with `known_dead` off.
+#[test]
+#[ignore = "slow unless optimised: .ci/full simulations"]
+fn a_firewall_that_rejects_everything_lets_both_sides_confirm() {
+    let text = include_str!("../../scenarios/minority-rejected.toml");
+    let found = violated(&text.replace("known_dead = false", ""), None, 1);
+    assert!(found.iter().any(|it| it.starts_with(&Invariant::M1.to_string())), "{found:?}");
 }
 
 #[test]

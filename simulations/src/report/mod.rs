@@ -76,6 +76,9 @@ pub(crate) struct Report {
     #[serde(default)]
     pub(crate) excused: BTreeMap<Excuse, Excused>,
     pub(crate) failures: Vec<Failure>,
+    /// How long after a split a minority confirmed what was then lost. Only the text has it.
+    #[serde(skip)]
+    unnoticed: Spread,
     /// Only the text has these figures.
     #[serde(skip)]
     work: Work,
@@ -137,6 +140,9 @@ impl Report {
             after_heal_bound_ms: after_heal.unwrap_or_default() as f64 / 1e6,
             gaps: Spread::of(durations.gaps),
             detections: Spread::of(durations.detections),
+            unnoticed: Spread::of(
+                outcomes.iter().flat_map(|run| run.verdict.unnoticed.clone()).collect(),
+            ),
             checks: checks.collect(),
             excused: sum(outcomes, |run| run.verdict.excused.clone()),
             work: outcomes.iter().map(|run| run.verdict.work).fold(Work::default(), Work::merge),

@@ -69,6 +69,9 @@ fn figures(report: &Report) -> String {
     line(&mut text, "  after heal", &after_heal);
     line(&mut text, "detected", &report.detections.to_string());
     line(&mut text, "gaps", &report.gaps.to_string());
+    if report.unnoticed.count > 0 {
+        line(&mut text, "unnoticed", &report.unnoticed.to_string());
+    }
     for (invariant, times) in &report.checks {
         line(&mut text, "checked", &format!("{invariant:<40} {times:>9} times"));
     }

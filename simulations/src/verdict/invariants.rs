@@ -52,6 +52,10 @@ pub(crate) enum Invariant {
     H4Repeats,
     /// A task that has stopped begins elsewhere in time.
     H5,
+    /// A confirmed deposit is in its account once.
+    M1,
+    /// All attempts of an order use one idempotency key.
+    M2,
     /// A call is answered by whom it was for.
     N1,
     /// A fenced counter under a lock has every acknowledged addition.
@@ -129,7 +133,7 @@ pub(crate) enum Invariant {
 }
 
 impl Invariant {
-    pub(crate) const ALL: [Self; 57] = [
+    pub(crate) const ALL: [Self; 59] = [
         Self::L2,
         Self::L3,
         Self::L4,
@@ -150,6 +154,8 @@ impl Invariant {
         Self::H4Skips,
         Self::H4Repeats,
         Self::H5,
+        Self::M1,
+        Self::M2,
         Self::N1,
         Self::N2,
         Self::N3,
@@ -211,6 +217,8 @@ impl Invariant {
             Self::H4Skips => "H4 no step without the one before it",
             Self::H4Repeats => "H4 a handover repeats nothing",
             Self::H5 => "H5 a stopped task resumes in time",
+            Self::M1 => "M1 no confirmed answer is lost",
+            Self::M2 => "M2 one name gets one key",
             Self::N1 => "N1 a named process answers calls",
             Self::N2 => "N2 a fenced counter loses nothing",
             Self::N3 => "N3 a lock's token never changes",
@@ -286,7 +294,9 @@ impl Invariant {
         let has_only_rooms = scenario.workload.is_some_and(|it| it.jobs == 0);
         let has_locks = scenario.locks.count > 0;
         let has_consumers = scenario.consumers.count > 0;
+        let has_accounts = scenario.accounts.count > 0;
         match self {
+            Self::M1 | Self::M2 => has_accounts,
             Self::D1 | Self::D2 | Self::D3 | Self::D4 => has_consumers,
             Self::D5 => scenario.consumers.stop_s.is_some(),
             Self::N2 | Self::N3 | Self::N4 | Self::N5 => has_locks,
@@ -296,7 +306,10 @@ impl Invariant {
             }
             Self::W6 => has_workload && scenario.mode == Mode::External,
             // The remaining invariants are about tasks.
-            _ if (has_locks || has_consumers) && !has_workload && scenario.tasks.count == 0 => {
+            _ if (has_locks || has_consumers || has_accounts)
+                && !has_workload
+                && scenario.tasks.count == 0 =>
+            {
                 false
             }
             Self::L4 => !has_only_rooms,

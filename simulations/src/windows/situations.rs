@@ -214,7 +214,7 @@ pub(super) const ALL: &[Situation] = &[
         name: "The network splits in two",
         is_common: true,
         available: Outcome {
-            what: "Each side declares the other dead. Each side then runs the tasks for which it has a checkpoint, and parks (does not run) the rest. If most nodes (at least three) are unreachable, a side delays its takeover by three extra failure timeouts. A new task that is started on both sides runs twice immediately.",
+            what: "Each side declares the other dead. Each side then runs the tasks for which it has a checkpoint, and parks (does not run) the rest. If most nodes (at least three) are unreachable, a side delays its takeover by three extra failure timeouts. Only the side with a majority starts new tasks.",
             twice: CUT,
             nowhere: Window::None,
         },

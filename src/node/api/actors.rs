@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 pub(crate) use self::commands::{ActorCommand, SYSTEM};
@@ -21,6 +21,7 @@ use crate::post::{Body, Message, SavedState};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::task::codec::Limits;
+use crate::task::majority_wait::TimeLimit;
 
 /// The delay between two attempts of a call while its actor closes or reopens.
 const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
@@ -57,8 +58,8 @@ impl Node {
             TaskRef::named(self.local(), to.clone()),
             NewRun::new(to.as_str(), kind, &None::<Bytes>),
         );
-        let (began, mut backoff) = (Instant::now(), REOPEN_BACKOFF);
-        let left = || patience.saturating_sub(began.elapsed());
+        let (limit, mut backoff) = (TimeLimit::new(patience), REOPEN_BACKOFF);
+        let left = || limit.left();
         let not_started = |why: String| MailError::NotStarted { name: to.clone(), why };
         loop {
             let is_new = self.registry().get(to).is_none_or(|it| it.expired);

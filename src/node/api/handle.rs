@@ -222,7 +222,8 @@ impl<T> Handle<T> {
         if self.task()?.entry().is_some_and(|it| it.has_failed_undo()) {
             return self.resume().await;
         }
-        self.node.backend().retry(self.task()?, None).await
+        let task = self.task()?;
+        task.node.with_majority(task.kind, || self.node.backend().retry(task, None)).await
     }
 }
 
@@ -250,7 +251,8 @@ impl<T> Handle<T> {
     /// look at the run before you repeat the call: if it has failed again, the steps would run a
     /// third time.
     pub async fn retry_from(&self, step: impl AsRef<str>) -> Result<(), HandleError> {
-        self.node.backend().retry(self.task()?, Some(step.as_ref())).await
+        let (task, step) = (self.task()?, step.as_ref());
+        task.node.with_majority(task.kind, || self.node.backend().retry(task, Some(step))).await
     }
 
     /// Gives up on a failed run: it no longer counts as a problem that needs an operator.
@@ -264,7 +266,8 @@ impl<T> Handle<T> {
     /// if it has [undos](crate::flow::Call::undo) pending, if its store cannot record dismissals, or, without a store, while a node runs an older release.
     pub async fn dismiss(&self) -> Result<(), HandleError> {
         let task = self.task()?;
-        self.node.backend().call(Some(&task.name), |it| it.dismiss(task)).await
+        let dismiss = || self.node.backend().call(Some(&task.name), |it| it.dismiss(task));
+        task.node.with_majority(task.kind, dismiss).await
     }
 
     /// Like [`Handle::cancel`], but the run ends without its remaining [undos](crate::flow::Call::undo).
@@ -289,7 +292,8 @@ impl<T> Handle<T> {
     /// `call_timeout`, and the task may still move afterwards, as at the end of a
     /// [protected step](crate::Task::uninterrupted_for).
     pub async fn move_to(&self, node: impl AsRef<str>) -> Result<(), HandleError> {
-        moves::move_to(&self.node, self.task()?, NodeId::new(node)?).await
+        let (task, node) = (self.task()?, NodeId::new(node)?);
+        task.node.with_majority(task.kind, || moves::move_to(&self.node, task, node.clone())).await
     }
 }
 

@@ -98,7 +98,11 @@ impl Node {
         if !self.local().board.controls.get().has_capacity_for(&change) {
             return Err(ControlError::TooMany);
         }
-        self.backend().call(None, |it| it.change_controls(change)).await?;
+        let apply = || {
+            let change = change.clone();
+            self.backend().call(None, move |it| it.change_controls(change))
+        };
+        self.local().with_majority(None, apply).await?;
         // The change stands, even if this node has closed since.
         let _ = self.local().record(None, Happened::Ordered { order: command, node: None }).await;
         Ok(())

@@ -81,7 +81,8 @@ impl dyn Backend {
         task: &'a TaskRef,
         command: RunCommand,
     ) -> Reply<'a, (), HandleError> {
-        self.call(Some(&task.name), move |it| it.command(task, command))
+        let give = move || self.call(Some(&task.name), move |it| it.command(task, command));
+        Box::pin(task.node.with_majority(task.kind, give))
     }
 
     /// [`Operations::wake`]. A task that an import delays is still coming.

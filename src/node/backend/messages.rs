@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::Backend;
 use super::casts::await_earlier_casts;
@@ -18,6 +18,7 @@ use crate::post::{Body, Message, Purpose, Terms, Ticket, Undeliverable, Undelive
 use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Name, SessionId};
+use crate::task::majority_wait::{TimeLimit, is_in_step};
 use crate::task::yielding::{answered, asking, yielding_since};
 
 const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
@@ -151,7 +152,13 @@ pub(crate) fn deliver_within<'a>(
             let encoded = office.encode_body(&task.name, &body);
             body = Body::Encoded(encoded.map_err(|error| way.undeliverable(error))?);
         }
-        let begin = |key| office.ask((me, &task.name), key, patience.min(MAX_CALL_RESEND_TIME));
+        let limit = TimeLimit::new(patience);
+        if errand.key().is_some() {
+            task.node.until_majority(task.kind, patience).await?;
+        }
+        // In a step, a wait for a majority can prolong the call.
+        let resends_for = if is_in_step() { MAX_CALL_RESEND_TIME } else { patience };
+        let begin = |key| office.ask((me, &task.name), key, resends_for.min(MAX_CALL_RESEND_TIME));
         let (open, lasting) = match errand.key() {
             Some(Key::Fresh) => (Some(begin(None)), None),
             Some(Key::Named(key)) => (Some(begin(Some(key))), None),
@@ -164,13 +171,25 @@ pub(crate) fn deliver_within<'a>(
             None => (None, None),
         };
         let ticket = open.as_ref().map(|it| it.ticket).or(lasting);
-        let terms = Terms { ticket, deadline: Instant::now().checked_add(patience) };
         // Once nothing is under way, it is known that nobody has served the message.
         let (mut standing, mut doubt) = (not_found(task), None);
-        let delivery = deliver(backend, task, (errand, terms), body, (&mut standing, &mut doubt));
+        let delivery =
+            deliver(backend, task, (errand, ticket, limit), body, (&mut standing, &mut doubt));
         let is_users = task.kind.is_some() || errand.key().is_some();
         let asked = (is_users && errand != Errand::Cast).then_some(&task.name);
-        let delivered = asking(asked, pin!(timeout(patience, delivery))).await;
+        let delivered = {
+            let delivery = pin!(delivery);
+            match asked {
+                Some(_) => {
+                    let excused = pin!(task.node.excusing_minority(task.kind, delivery));
+                    asking(asked, pin!(limit.run(excused))).await
+                }
+                None => limit.run(delivery).await,
+            }
+        };
+        if delivered.is_none() && asked.is_some() && task.node.lacks_majority(task.kind) {
+            return Err(task.node.no_majority().await.into());
+        }
         match (delivered.unwrap_or(Err(standing)), doubt) {
             (Ok((answer, from)), _) => {
                 let is_large = matches!(&answer, Body::Encoded(bytes) if bytes.len() > CONFIRM.0);
@@ -204,7 +223,7 @@ pub(crate) fn deliver_within<'a>(
 async fn deliver(
     backend: &dyn Backend,
     task: &TaskRef,
-    (errand, Terms { mut ticket, deadline }): (Errand<'_>, Terms),
+    (errand, mut ticket, limit): (Errand<'_>, Option<Ticket>, TimeLimit),
     mut body: Body,
     (standing, doubt): (&mut MailError, &mut Option<MailError>),
 ) -> Result<(Body, SessionId), MailError> {
@@ -257,6 +276,7 @@ async fn deliver(
                         Errand::Cast => MailError::Full { name: name.clone() },
                         _ => MailError::TimedOut { name: name.clone() },
                     };
+                    let deadline = Instant::now().checked_add(limit.left());
                     let terms = Terms { ticket: keyed, deadline };
                     let copy = keyed.and_then(|_| body.encoded().ok());
                     let sent = match errand {

@@ -2,7 +2,7 @@
 //! program compiles them once and not for each kind of task.
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, ready};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
@@ -81,8 +81,12 @@ impl dyn Backend {
         Box::pin(async move {
             let nodes = (nodes != Nodes::all()).then(|| Box::new(nodes));
             let spec = Spec { nodes, ..self.spec(new)? };
-            let (own, args) = (spec.run.uuid, spec.args.clone());
-            let task = self.call(Some(&spec.name.clone()), |it| it.start(spec, again)).await?;
+            let (name, own, args) = (spec.name.clone(), spec.run.uuid, spec.args.clone());
+            let start = || {
+                let spec = spec.clone();
+                self.call(Some(&name), move |it| it.start(spec, again))
+            };
+            let task = self.start_with_majority(&spec, again, start).await?;
             if again || task.means(own) {
                 return Ok(task);
             }
@@ -130,8 +134,36 @@ impl dyn Backend {
                 return self.run(new, false, Nodes::all()).await;
             }
             let spec = self.spec(new)?;
-            self.call(Some(name), |it| it.start_child(cx, new, spec)).await
+            let start = || {
+                let spec = spec.clone();
+                self.call(Some(name), move |it| it.start_child(cx, new, spec))
+            };
+            self.start_with_majority(&spec, false, start).await
         })
+    }
+
+    /// Calls `start` once this node has a majority. To join a run that is known here needs none.
+    async fn start_with_majority<'a>(
+        &self,
+        spec: &Spec,
+        again: bool,
+        mut start: impl FnMut() -> Started<'a>,
+    ) -> Result<TaskRef, RunError> {
+        let node = self.node();
+        let known = || {
+            let is_settled = |state| !matches!(state, TaskState::Starting | TaskState::Superseded);
+            let entry = node.registry().get(&spec.name);
+            entry.filter(|it| !it.expired && is_settled(it.state)).map(|it| it.run)
+        };
+        if !again && known().is_some() {
+            return start().await;
+        }
+        // An attempt that was dropped may have started the run, and `again` would then replace it.
+        let start = || match again.then(known).flatten().filter(|it| it.uuid == spec.run.uuid) {
+            Some(run) => Box::pin(ready(Ok(TaskRef::placed(node, spec.name.clone(), run)))),
+            None => start(),
+        };
+        node.with_majority(Some(spec.kind.as_str()), start).await
     }
 
     /// The spec of a new run that may be placed on any node.
@@ -163,7 +195,11 @@ impl dyn Backend {
         {
             return Err(RunError::OlderNode { feature, node });
         }
-        let (run, running) = self.call(Some(&name), |it| it.enqueue(spec, how)).await?;
+        let enqueue = || {
+            let (spec, how) = (spec.clone(), how.clone());
+            self.call(Some(&name), move |it| it.enqueue(spec, how))
+        };
+        let (run, running) = node.with_majority(Some(asked.as_str()), enqueue).await?;
         if running == asked { Ok(run) } else { Err(RunError::OtherKind { name, running, asked }) }
     }
 }

@@ -126,13 +126,14 @@ impl Control {
                     failure: own.and_then(OwnTask::final_failure),
                     waits: own.is_some_and(|own| own.claim().mostly_waits),
                     ends_declaration: own.is_some_and(OwnTask::ends_declaration),
+                    needs_majority: self.machine.needs_majority(&spec.kind),
                     is_last_build: self.machine.is_last_build(&spec),
                 };
                 let arrival = self.arrival(&spec, &from);
                 self.runner.start(Launch { spec, lease, from, lineage, seq, past, arrival });
             }
             Action::RaiseEpoch { name, lease } => self.runner.reepoch(&name, lease),
-            Action::Reconcile { spec, epoch, branches } => {
+            Action::Reconcile { spec, epoch, branches, had_majority } => {
                 self.telemetry.tally.reconciling(&spec.name);
                 let config = self.machine.config();
                 // Until the switch, no ledger has chosen between the branches.
@@ -141,15 +142,16 @@ impl Control {
                 } else {
                     config.mode_of(&spec.kind)
                 };
-                self.runner.reconcile(spec, mode, epoch, branches);
+                self.runner.reconcile(spec, mode, epoch, branches, had_majority);
             }
+            Action::PermitEnd { name, is_granted } => self.runner.permit_end(&name, is_granted),
             Action::Stop { name, how } => self.stop_task(&name, how),
             Action::CommitAll => self.runner.commit_all(),
             Action::FreeTransferSlot(name) => self.runner.free_slot(&name),
             Action::EndWait { name, is_blamed } => self.runner.wake(&name, is_blamed),
             Action::SetCongestion(congestion) => self.on_congestion(congestion),
-            Action::Replicated { name, position, replicas, wanted } => {
-                self.runner.replicated(&name, position, replicas, wanted);
+            Action::Replicated { name, position, replicas, wanted, is_confirmed } => {
+                self.runner.replicated(&name, position, replicas, wanted, is_confirmed);
             }
             Action::PermitSteps { until, fences } => self.runner.permit(Permit { until, fences }),
             Action::EndProcess { running } => {
@@ -205,6 +207,7 @@ impl Control {
             }
             Action::QuietRunRetired(tombstone) => self.board.registry.ran_quietly(*tombstone),
             Action::TombstonesRemoved { names } => self.board.registry.unarchived(names),
+            Action::SetMajority(has_majority) => self.board.set_majority(has_majority),
             Action::SetResuming(resuming) => self.board.update(|view| {
                 tracing::debug!(target: "handover::node", resuming, "runs on data directories");
                 view.set_resuming(resuming);

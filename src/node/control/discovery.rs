@@ -30,6 +30,8 @@ pub(crate) struct Discovery {
 pub(crate) enum Found {
     /// The current addresses, from DNS or the store.
     Addresses(Vec<SocketAddr>),
+    /// The same, if every DNS name has resolved. Only then does a missing address mean anything.
+    AllAddresses(Vec<SocketAddr>),
     Survey(Vec<SurveyedSeed>),
 }
 
@@ -55,6 +57,10 @@ impl Control {
             Found::Addresses(addresses) => {
                 self.own_address.on_seeds(&addresses);
                 self.on_addresses(addresses);
+            }
+            Found::AllAddresses(addresses) => {
+                self.feed(Event::SeedsListed(addresses.clone()));
+                self.on_seeds(Found::Addresses(addresses));
             }
             Found::Survey(survey) if self.discovery.surveying.is_some() => {
                 self.on_addresses(survey.iter().filter_map(|it| it.listed.clone().ok()).collect());

@@ -67,6 +67,7 @@ const fn task_of(event: &Event) -> Option<&Name> {
         | Event::RetryDelay { name, .. }
         | Event::Failing { name, .. }
         | Event::BlamedWait { name, .. }
+        | Event::EndRequested { name, .. }
         | Event::Ended { name, .. }
         | Event::Stuck { name, .. }
         | Event::Reconciled { name, .. } => Some(name),

@@ -116,6 +116,8 @@ pub(crate) struct Board {
     relinks: AtomicU64,
     last_relink: Mutex<Option<Instant>>,
     view: watch::Sender<View>,
+    /// False while calls must wait for a majority (Rule 51).
+    majority: watch::Sender<bool>,
     /// None once the node has closed, which ends the readers' streams.
     events: Mutex<Option<Told>>,
     /// How far the drain is.
@@ -174,6 +176,7 @@ impl Board {
                 closed: false,
                 peers: Arc::new([]),
             }),
+            majority: watch::Sender::new(true),
             events: Mutex::new(Some(Told {
                 sender: broadcast::channel(backlog.max(1)).0,
                 happenings: broadcast::channel(HAPPENINGS).0,
@@ -239,6 +242,18 @@ impl Board {
         self.view.subscribe()
     }
 
+    pub(crate) fn has_majority(&self) -> bool {
+        *self.majority.borrow()
+    }
+
+    pub(crate) fn majority(&self) -> watch::Receiver<bool> {
+        self.majority.subscribe()
+    }
+
+    pub(crate) fn set_majority(&self, has_majority: bool) {
+        self.majority.send_if_modified(|had| std::mem::replace(had, has_majority) != has_majority);
+    }
+
     /// Changes the view; wakes those who wait for it only if `change` says that it did.
     pub(crate) fn update(&self, change: impl FnOnce(&mut View) -> bool) {
         self.view.send_if_modified(change);
@@ -297,6 +312,7 @@ impl Board {
         self.registry.close();
         self.names.close();
         self.events.lock().take();
+        self.set_majority(true);
         self.update(|view| {
             view.closed = true;
             view.ready = false;

@@ -262,6 +262,10 @@ pub enum RunError {
     /// This node has not joined its cluster yet, or cannot reach it. Nothing was started.
     #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
     NotReady,
+    /// This node hears no [majority](crate::NodeBuilder::require_majority) of the members. If it lost
+    /// them during the call, the task may still start, and a call with the same name joins it.
+    #[error("{0}")]
+    NoMajority(String),
     /// Another run with the same name was started concurrently, and replaced this run.
     #[error(
         "another run with this name started at the same time and replaced this run: get the task \
@@ -406,6 +410,10 @@ pub enum HandleError {
     /// This node has not joined its cluster yet, or cannot reach it.
     #[error("this node has not joined its cluster yet, or cannot reach it: wait with `wait_ready`")]
     NotReady,
+    /// This node hears no [majority](crate::NodeBuilder::require_majority) of the members. If it lost
+    /// them during the call, the request may still take effect. Repeating it is safe.
+    #[error("{0}")]
+    NoMajority(String),
     /// The request was refused for another reason, which the text explains.
     #[error("{0}")]
     Refused(String),
@@ -623,6 +631,10 @@ pub enum ControlError {
         "pauses and rates cannot be set while the node {0} runs an older release of handover: finish the deploy first"
     )]
     OlderNode(NodeId),
+    /// This node hears no [majority](crate::NodeBuilder::require_majority) of the members. The change
+    /// may have been applied, and is safe to repeat.
+    #[error("{0}")]
+    NoMajority(String),
     /// The store did not answer. The change may have been applied, and is safe to repeat.
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -150,6 +150,7 @@ impl LocalNode {
                 Err(RunError::OtherKind { name, running, asked: kind })
             }
             Some(Err(CallError::Undoing)) => Err(RunError::Undoing),
+            Some(Err(CallError::NoMajority(why))) => Err(RunError::NoMajority(why)),
             Some(Err(CallError::NotReady)) => Err(RunError::NotReady),
             Some(Err(CallError::Superseded)) => Err(RunError::Superseded),
             Some(Err(other)) => Err(RunError::Refused(other.to_string())),

@@ -124,6 +124,13 @@ pub enum MailError {
         /// The recipient's name.
         name: Name,
     },
+    /// This node hears no [majority](crate::NodeBuilder::require_majority) of the members. The message
+    /// may or may not have been handled.
+    #[error("{why}")]
+    NoMajority {
+        /// Which members the node misses, and what to do.
+        why: String,
+    },
     /// The process's mailbox, or the send queue to its node, is full. The message was not handled.
     #[error("too many messages are waiting for {name}: send fewer, or try again later")]
     Full {

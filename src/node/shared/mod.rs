@@ -17,6 +17,7 @@ pub(super) mod lanes;
 mod last_run;
 pub(super) mod local;
 pub(super) mod mail;
+mod majority;
 pub(super) mod metrics;
 pub(super) mod names;
 mod recent;

@@ -323,6 +323,7 @@ fn new_machine(
         durable: disk.keep.is_durable(),
         has_ledger: settings.store.as_ref().is_some_and(|store| store.ledger().is_some()),
         trusts_refusals: settings.known_dead,
+        requires_majority: settings.requires_majority,
         kind_limits: kinds.limits_by_kind(),
         declared: kinds.declared.iter().map(|(name, kind)| (name.clone(), kind.clone())).collect(),
         finish_on_drain: kinds.finished_here(),

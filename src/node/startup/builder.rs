@@ -246,9 +246,8 @@ impl NodeBuilder {
     ///
     /// The queue holds at most 50,000 tasks or 16 MiB of arguments. Saving new tasks copies the
     /// whole queue, so enqueue many tasks concurrently, not one after another. During a network
-    /// partition, each side has its own copy of the queue and enforces limits separately. The
-    /// copies are merged when the partition heals.
-    /// So both sides may start the same task, and the cancellations of both sides apply. A retried
+    /// partition, only the side with a [majority](Self::require_majority) enqueues and starts tasks.
+    /// The copies of the queue are merged when the partition heals. A retried
     /// task does not return to the queue. It waits on a node for its key's limit and rate, ahead of
     /// queued tasks.
     ///
@@ -479,6 +478,28 @@ impl NodeBuilder {
     /// live node while its datagrams are lost or its process stalls.
     pub fn known_dead(mut self, on: bool) -> Self {
         self.0.known_dead = on;
+        self
+    }
+
+    /// Sets whether this node confirms anything only while it hears a majority of the members, in
+    /// [`Mode::Available`] and [`Mode::Lonely`]. Default: on.
+    ///
+    /// Without a majority, the node starts no new run, and confirms no saved answer, event, signal,
+    /// enqueue or command. Such calls wait for their time limit, and then fail with an error named
+    /// `NoMajority`. Inside a step they wait without limit, and use up no attempt. Running tasks
+    /// continue, but one that serves calls cannot finish.
+    ///
+    /// The members are the nodes with kinds. A node stops counting when it announces its drain, is
+    /// [known to be killed](Self::known_dead), or is declared dead by a majority. Half of the members
+    /// suffice if the oldest is among them. If most hosts are lost at once, the others continue when
+    /// the [seeds' DNS name](crate::Seeds::Dns) has omitted those hosts for `alone_after`, or on
+    /// [`StopWaiting`](crate::nodes::NodeOrder::StopWaiting).
+    ///
+    /// With this setting off, each side of a partition confirms by itself, and an isolated node
+    /// after `alone_after`. One side's answers are then lost, and a new run can start on both sides,
+    /// with different idempotency keys.
+    pub fn require_majority(mut self, on: bool) -> Self {
+        self.0.requires_majority = on;
         self
     }
 

@@ -107,7 +107,7 @@ impl Seeds {
         for name in names(text) {
             check_name(name).map_err(|why| refused(name, why))?;
         }
-        Ok(resolve_all(text, network, Self::RESOLVE_BACKOFF.first()).await)
+        Ok(resolve_all(text, network, Self::RESOLVE_BACKOFF.first()).await.0)
     }
 
     /// What is tried to find peers, for people.
@@ -134,8 +134,12 @@ impl Seeds {
             let mut backoff = Self::RESOLVE_BACKOFF;
             loop {
                 sleep(backoff.next_delay()).await;
-                let addresses = resolve_all(&text, &*network, backoff.peek()).await;
-                if !addresses.is_empty() && found.send(Found::Addresses(addresses)).await.is_err() {
+                let news = match resolve_all(&text, &*network, backoff.peek()).await {
+                    (addresses, _) if addresses.is_empty() => continue,
+                    (addresses, true) => Found::AllAddresses(addresses),
+                    (addresses, false) => Found::Addresses(addresses),
+                };
+                if found.send(news).await.is_err() {
                     return;
                 }
             }
@@ -149,18 +153,26 @@ pub(super) fn names(text: &str) -> impl Iterator<Item = &str> {
 
 /// The addresses that the names stand for now. A name that stands for nothing, or whose name server hangs, does not keep
 /// the others from being found: once one has an address, the rest are waited for only for `patience`.
-async fn resolve_all(text: &str, network: &dyn Network, patience: Duration) -> Vec<SocketAddr> {
+///
+/// Also returns whether every name has an address.
+async fn resolve_all(
+    text: &str,
+    network: &dyn Network,
+    patience: Duration,
+) -> (Vec<SocketAddr>, bool) {
     let mut pending: FuturesUnordered<_> = names(text).map(|name| resolve(name, network)).collect();
-    let mut all = Vec::new();
-    while all.is_empty()
+    let mut answers: Vec<Vec<SocketAddr>> = Vec::new();
+    while answers.iter().all(Vec::is_empty)
         && let Some(found) = pending.next().await
     {
-        all = found;
+        answers.push(found);
     }
-    all.extend(pending.take_until(sleep(patience)).concat().await);
+    answers.extend(pending.take_until(sleep(patience)).collect::<Vec<_>>().await);
+    let is_complete = answers.iter().filter(|it| !it.is_empty()).count() == names(text).count();
+    let mut all = answers.concat();
     all.sort_unstable();
     all.dedup();
-    all
+    (all, is_complete)
 }
 
 async fn resolve(name: &str, network: &dyn Network) -> Vec<SocketAddr> {

@@ -71,6 +71,7 @@ mod locks;
 mod logging;
 mod manifests;
 mod many;
+mod minority;
 mod names;
 mod network_faults;
 mod once;

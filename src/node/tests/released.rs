@@ -233,6 +233,7 @@ fn records_of_the_first_release_are_read_and_written_alike() {
         applies_deltas: false,
         serves: false,
         orders_holders: false,
+        shares_roster: false,
         reads_commands: false,
         dismisses: false,
         reports_lost: false,

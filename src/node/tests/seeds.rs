@@ -19,7 +19,7 @@ impl Names {
         self.addresses.lock().unwrap().push(address);
     }
 
-    fn stand_for(&self, addresses: &[SocketAddr]) {
+    pub(super) fn stand_for(&self, addresses: &[SocketAddr]) {
         *self.addresses.lock().unwrap() = addresses.to_vec();
     }
 }

@@ -156,7 +156,9 @@ pub enum NodeOrder {
     /// `NodeBuilder::data_dir` describes the wait. A node that has not met its cluster
     /// (`NodeBuilder::wait_for_cluster`) only starts without it, and may then need the command again.
     ///
-    /// With the id of a node that the overview lists under `lost_peers`, the command only ends that report.
+    /// A node without a majority (`NodeBuilder::require_majority`) stops counting the members that it does
+    /// not hear, and so do its peers. With the id of a silent or lost node, all nodes stop counting and
+    /// reporting that node.
     ///
     /// After this command, each task that may be out of date is reported as `StateLost`. If the
     /// missing node returns, its states are reconciled as after a partition. That is impossible for

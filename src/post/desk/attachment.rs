@@ -149,21 +149,30 @@ pub(crate) fn reduce(mut header: Header, mut state: Bytes) -> Option<Reduced> {
 
 /// Compares two branches of a run by the saved answers and events that the other branch lacks.
 ///
-/// A branch wins if it alone is known to have released some. If neither is, the later owner wins if
-/// it may have: an earlier owner that has stalled gets no acknowledgement any more.
-pub(crate) fn by_promises(a: (&Header, &Attachment), b: (&Header, &Attachment)) -> Ordering {
+/// The branch from the side of the majority wins if it may have released some. `had_majority` says whether that is `a`.
+/// Otherwise a branch wins if it alone is known to have. If neither is, the later owner wins if it may have: an earlier
+/// owner that has stalled gets no acknowledgement any more.
+pub(crate) fn by_promises(
+    a: (&Header, &Attachment),
+    b: (&Header, &Attachment),
+    had_majority: Option<bool>,
+) -> Ordering {
     let theirs = b.0.next_lineage();
     let shared = a.0.next_lineage().into_iter().filter_map(|mine| {
         let same = theirs.iter().find(|it| (it.epoch, &it.writer) == (mine.epoch, &mine.writer))?;
         Some(same.seq.min(mine.seq))
     });
     let fork = shared.max().unwrap_or(0);
-    let rank = |(header, attachment): (&Header, &Attachment), other: &Header| {
+    let rank = |(header, attachment): (&Header, &Attachment), other: &Header, is_majority: bool| {
         let Contents { promised, confirmed, .. } = attachment.contents().unwrap_or_default();
         let is_later = header.position.epoch > other.position.epoch;
-        if confirmed > fork { 2 } else { u8::from(promised > fork && is_later) }
+        (
+            promised > fork && is_majority,
+            confirmed > fork,
+            promised > fork && is_later && confirmed <= fork,
+        )
     };
-    rank(a, b.0).cmp(&rank(b, a.0))
+    rank(a, b.0, had_majority == Some(true)).cmp(&rank(b, a.0, had_majority == Some(false)))
 }
 
 #[cfg(test)]
@@ -219,7 +228,7 @@ mod tests {
         let compare = |old: (u64, u64), new: (u64, u64)| {
             let (old, new) =
                 (branch(1, 70, "old", old.0, old.1), branch(2, 12, "new", new.0, new.1));
-            by_promises((&new.0, &new.1), (&old.0, &old.1))
+            by_promises((&new.0, &new.1), (&old.0, &old.1), None)
         };
         // The old owner has woken from a stall, and has run sixty steps that nobody has saved.
         assert_eq!(compare((70, 10), (11, 10)), Ordering::Greater);

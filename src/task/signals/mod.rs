@@ -48,12 +48,11 @@ use crate::rules::inbox::{MAX_SIGNAL_BYTES, StoredSignal};
 /// |---|---|---|
 /// | A signal is safe when | its transaction has committed | a second node has it, if the cluster has one |
 /// | While all nodes are down | signals are accepted and kept | no signal can be sent, and only data directories keep earlier signals |
-/// | During a partition | nothing changes for nodes that reach the database | each side that may run tasks accepts signals, once it has taken the inbox over |
+/// | During a partition | nothing changes for nodes that reach the database | the side with a [majority](crate::NodeBuilder::require_majority) accepts signals, once it has taken the inbox over |
 /// | Cost | a row for each signal | the task `handover.inbox/RUN` from the run's first signal to its end, and another for `or_follow_up`; they take no slot, but count against `max_names` |
 ///
 /// When a partition without a store heals, the inboxes are merged. The last 32 signals that only
-/// the discarded copy has read are delivered again. If both sides *started* the name, the signals
-/// of the losing run are lost with it.
+/// the discarded copy has read are delivered again.
 ///
 /// A database failover without synchronous replication can lose the newest signals. A kind that
 /// leaves [`Mode::External`](crate::Mode::External) leaves its unread signals behind.

@@ -29,6 +29,9 @@ impl TaskLoop {
         if let Some(why) = self.refuses_output(&outcome) {
             return self.stuck(Stuck::Unsavable(why)).await;
         }
+        if matches!(outcome, Outcome::Done(_)) && !self.may_end().await {
+            return self.stopped(None).await;
+        }
         self.end_serving(matches!(outcome, Outcome::Done(_))).await;
         if !self.note_last_reads(&outcome).await || !self.store_end(&outcome).await {
             return self.stopped(None).await;

@@ -1,5 +1,6 @@
 //! What a loop does for its callers and subscribers when it starts, moves or ends (Rules 40 and 42).
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -8,9 +9,12 @@ use super::holding::{must_go, overdue};
 use super::resting::MIN_TIME_IN_MEMORY;
 use super::sleep::Sleep;
 use super::{TaskLoop, committed, reserve_event};
+use crate::rules::io::Event;
 use crate::rules::time::Time;
+use crate::task::activity::{Wait, Waiting};
 use crate::task::capacity::Rank;
 use crate::task::commands::{Halt, changed};
+use crate::task::yielding::YIELD_DELAY;
 
 /// A task that stops for another reason than a move waits this long for its answers to be saved.
 const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -112,6 +116,43 @@ impl TaskLoop {
             // The task is paused or cancelled, or another copy continues.
             Some(Halt::By(end)) => (false, end.min(began + LAST_SAVE_TIMEOUT)),
             _ => (true, grace),
+        }
+    }
+
+    /// Asks whether a task that serves calls may end its run, which replaces all other copies (Rule 51).
+    pub(super) async fn may_end(&mut self) -> bool {
+        let shared = std::sync::Arc::clone(self.cx.shared());
+        let serves = self.settings.actor.is_some()
+            || shared.inbox.was_read()
+            || shared.inbox.desk().is_used();
+        // The library's own tasks merge their copies.
+        if !self.past.needs_majority || !serves || self.spec.kind.is_internal() {
+            return true;
+        }
+        let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
+        Box::pin(self.wires.send(Event::EndRequested { name, epoch })).await;
+        let mut commands = self.wires.commands.clone();
+        let answer = async {
+            let mut answer = pin!(async {
+                commands
+                    .wait_for(|it| it.may_end.is_some())
+                    .await
+                    .is_ok_and(|it| it.may_end == Some(true))
+            });
+            if let Ok(may_end) = timeout(YIELD_DELAY, answer.as_mut()).await {
+                return may_end;
+            }
+            let _waiting = Waiting::new(&shared, Wait::Majority);
+            answer.await
+        };
+        let late = async {
+            overdue(&mut self.wires).await;
+            sleep(QUIET_PERIOD).await;
+        };
+        tokio::select! {
+            biased;
+            may_end = Box::pin(answer) => may_end,
+            () = Box::pin(late) => false,
         }
     }
 

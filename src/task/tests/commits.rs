@@ -169,15 +169,15 @@ async fn a_forced_checkpoint_holds_the_next_step_until_a_replica_has_it() {
     assert!(forced);
     assert_eq!(header.position, position(1, 2));
     world.quiet(Duration::from_secs(60)).await;
-    world.runner.replicated(&name("a"), position(1, 1), 1, 1);
-    world.runner.replicated(&name("a"), position(1, 2), 0, 1);
+    world.runner.replicated(&name("a"), position(1, 1), 1, 1, true);
+    world.runner.replicated(&name("a"), position(1, 2), 0, 1, true);
     world.quiet(Duration::from_secs(60)).await;
     assert_eq!(steps.all(), [1, 2], "neither an older one nor none will do");
 
-    world.runner.replicated(&name("a"), position(1, 2), 1, 2);
+    world.runner.replicated(&name("a"), position(1, 2), 1, 2, true);
     while !world.commit().await.2 {}
     assert_eq!(steps.all(), [1, 2, 3, 4]);
-    world.runner.replicated(&name("a"), position(1, 4), 0, 0);
+    world.runner.replicated(&name("a"), position(1, 4), 0, 0, true);
     world.commit().await;
     assert!(steps.len() > 4, "with no peer there is nobody to wait for");
 }

@@ -71,7 +71,7 @@ async fn saved(job: impl Job, task: &str, interval_ms: u64) -> Bytes {
     world.start(task);
     let end = Instant::now() + ms(interval_ms + 10);
     while let Ok((header, state, _)) = tokio::time::timeout_at(end, world.commit()).await {
-        world.runner.replicated(&header.name, header.position, 1, 1);
+        world.runner.replicated(&header.name, header.position, 1, 1, true);
         last = state;
     }
     last

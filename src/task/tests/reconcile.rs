@@ -90,7 +90,7 @@ async fn chosen(args: &str, branches: Vec<(Header, Bytes)>) -> Side {
     let mut world = World::new(Judge);
     let mut task = spec(Judge::KIND, "a");
     task.args = encode(&args).unwrap().into();
-    world.runner.reconcile(task, Mode::Available, Epoch(9), branches);
+    world.runner.reconcile(task, Mode::Available, Epoch(9), branches, None);
     match world.events.recv().await {
         Some(Event::Reconciled { name, epoch: Epoch(9), chosen }) if name.as_str() == "a" => {
             chosen.unwrap()

@@ -112,7 +112,7 @@ async fn a_forced_checkpoint_returns_when_a_replica_has_it() {
     world.quiet(Duration::from_secs(60)).await;
     assert_eq!(log.len(), 2);
     let position = header.position;
-    world.runner.replicated(&name("forced"), position, 1, 1);
+    world.runner.replicated(&name("forced"), position, 1, 1, true);
     assert_eq!(world.commit().await.0.position.seq, 2);
 }
 
@@ -197,7 +197,7 @@ async fn a_checkpoint_whose_future_is_dropped_does_not_confuse_the_next() {
     let position = header.position;
     world.quiet(Duration::from_secs(5)).await;
     world.runner.reepoch(&name("a"), lease(4));
-    world.runner.replicated(&name("a"), position, 1, 1);
+    world.runner.replicated(&name("a"), position, 1, 1, true);
     assert!(
         matches!(world.outcome().await, Outcome::Done(output) if output[..] == [4]),
         "the fence is of the newest epoch"

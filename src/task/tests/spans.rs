@@ -34,7 +34,7 @@ async fn json_logs_name_the_task_and_the_step() {
     let mut world = World::new(Logging);
     world.runner.start(fresh(Spec { context, ..spec(<Logging as Flow>::KIND, "upload/7") }));
     while let Event::Committed { header, .. } = world.next().await {
-        world.runner.replicated(&header.name, header.position, 1, 1);
+        world.runner.replicated(&header.name, header.position, 1, 1, true);
     }
 
     let text = std::fs::read_to_string(file.path()).unwrap();

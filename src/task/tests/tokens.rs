@@ -55,7 +55,7 @@ async fn finish_after_a_raise(mut world: World, kind: &str) {
     loop {
         match timeout(ms(100), world.events.recv()).await.ok().flatten() {
             Some(Event::Committed { header, .. }) => {
-                world.runner.replicated(&name("a"), header.position, 1, 1);
+                world.runner.replicated(&name("a"), header.position, 1, 1, true);
             }
             Some(Event::Ended { outcome, .. }) => {
                 return assert!(matches!(outcome, Outcome::Done(_)), "{outcome:?}");

@@ -478,6 +478,7 @@ impl Task {
             local.loop_state.progressed_at,
             local.loop_state.survival_commit,
         ) = (env.now.at, env.now.at, None);
+        local.confirmations = Default::default();
         (local.loop_state.woke_at, local.loop_state.is_waking) = (env.now.at, false);
         let ran_here = local.loop_state.start_epoch.replace(local.draft.epoch).is_some();
         (

@@ -3,7 +3,7 @@
 //! `Task::claim` publishes a claim, and asks all live peers in parallel. `Task::evaluate_settling` withdraws the claim
 //! if a better one appears. The claim is settled when all peers have answered or, normally, once gossip has had time to
 //! reach all nodes. Slow peers extend that wait up to `alone_after`, and a takeover by an isolated node waits longer
-//! still. For a new name, the [`witnesses`] may answer for all peers.
+//! still. A new run needs the answers of a majority (Rule 51). For a new name, the [`witnesses`] may answer for all peers.
 
 use std::collections::BTreeSet;
 
@@ -320,6 +320,7 @@ impl Task {
         }
         let Activity::Settling(settling) = &mut local.activity else {
             self.wake(env);
+            self.on_end_request_answered(env);
             // The task started without any answer. A peer now knows the spec, so `run` can return.
             return self.answer_callers(env, Ok(run));
         };
@@ -457,6 +458,12 @@ impl Task {
             let peers: Vec<SessionId> = env.members.peers_to_ask().cloned().collect();
             self.ask_peers(env, peers);
             env.set_alarm_in(&self.name, env.config.timing.gossip_interval);
+        } else if env.delays_start(local, settling) {
+            // Without a majority, the questions are repeated once it is back.
+            if env.has_majority() {
+                settling.awaited.iter().for_each(|to| env.out.ask(to.clone(), local));
+                self.restart_answer_timeout(env);
+            }
         } else if env.retry_awaits_replica(local) {
             env.set_alarm_in(&self.name, TICK_INTERVAL / 10);
         } else {

@@ -144,6 +144,9 @@ impl Task {
         if env.delays_new_run(&spec.kind) {
             return env.reply_to_all(callers, Err(env.awaits_nodes_error()));
         }
+        if env.lacks_majority(env.config.mode_of(&spec.kind)) {
+            return env.reply_to_all(callers, Err(env.no_majority_error()));
+        }
         let last = self.last_run_id().max(env.tombstone(&self.name).map(|retired| retired.run));
         // Gossip may show a departed node's pause long after the run was resumed and moved to the external store. A
         // higher run number keeps that command from applying again.

@@ -208,8 +208,10 @@ impl Task {
         }
         (reconciling.has_called_hook, reconciling.until) = (true, until);
         let (spec, epoch) = (local.spec.clone(), local.draft.epoch);
+        let had_majority =
+            env.needs_majority(local.draft.terms.mode).then(|| !local.has_been_in_minority(env));
         env.set_alarm(&self.name, until);
-        env.push(Action::Reconcile { spec, epoch, branches });
+        env.push(Action::Reconcile { spec, epoch, branches, had_majority });
     }
 
     pub(crate) fn evaluate_reconciling(&mut self, env: &mut Env) {

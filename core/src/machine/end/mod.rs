@@ -472,6 +472,10 @@ impl Task {
         self.claims.raise_epoch(claim.epoch);
         self.learn_spec(env, spec.clone());
         let known = self.end_covering(env, &claim).is_some_and(|end| !claim.outranks(end));
+        // This node keeps the end of another run, which has replaced this one.
+        if known && self.end.as_deref().is_some_and(|end| end.claim.run != claim.run) {
+            return env.send(from, Message::EndedReply { name, run: claim.run });
+        }
         let lacks_output = self.end.as_deref().is_some_and(|end| end.lacks_output);
         let lacks = |end: &End| end.flow_record.is_none() && !end.claim.output_expired;
         let lacks_record = self.end.as_deref().is_some_and(|end| {

@@ -222,9 +222,11 @@ impl Task {
                     command.sent_to.clear();
                 }
                 let needs_disk = env.config.durable && self.active_local().is_some();
-                if owner
-                    .as_ref()
-                    .is_some_and(|owner| command.survives_a_crash(env, owner, needs_disk))
+                let mode = self.claims.owner().map_or(env.config.mode, |claim| claim.terms.mode);
+                if !env.lacks_majority(mode)
+                    && owner
+                        .as_ref()
+                        .is_some_and(|it| command.survives_a_crash(env, it, needs_disk))
                 {
                     return Some(Ok(()));
                 }

@@ -1,7 +1,7 @@
 //! A task that this node owns: it is `Activity::Running`, or `Activity::Kept` while paused, parked or quarantined.
 //!
 //! - Commits: start at `Task::on_committed` in `replicate`. `deliver` sends, `backpressure` paces, `keep` stores them.
-//!   `unacknowledged` handles commits that reach no peer.
+//!   `unacknowledged` handles commits that reach no peer, and `confirmable` those without a majority.
 //! - Commands: start at `Task::on_local_command` in `command`. `confirm` answers the caller, `store_commands` takes
 //!   commands from the external store, `children` passes a cancel on to child tasks, and `undo` runs the undos.
 //! - `parked` holds a task that is not to run, and `needs` says why. `unreadable` and `versions` handle mixed builds,
@@ -14,6 +14,7 @@ pub(crate) mod backpressure;
 pub(crate) mod children;
 pub(crate) mod command;
 pub(crate) mod confirm;
+pub(crate) mod confirmable;
 mod declared;
 pub(crate) mod deliver;
 pub(crate) mod failing;

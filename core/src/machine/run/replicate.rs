@@ -302,7 +302,7 @@ impl Task {
 
     /// Whether a later owner runs the task while its loop is still alive on this node. Replicas then store this node's
     /// commits only as a branch that may be dropped, so the loop must not rely on them (Rule 42).
-    fn is_outranked(&self, env: &Env) -> bool {
+    pub(super) fn is_outranked(&self, env: &Env) -> bool {
         let Some(local) = self.local.as_deref() else { return false };
         let is_later = |other: &Claim| {
             other.run == local.draft.run
@@ -318,7 +318,7 @@ impl Task {
     }
 
     /// Handles a commit that has reached a replica, or needs none. Updates the claim before it notifies the task.
-    fn on_replicated(&mut self, env: &mut Env, position: Position) {
+    pub(super) fn on_replicated(&mut self, env: &mut Env, position: Position) {
         let durable = env.config.durable;
         let awaited = self.awaited_replica(env, position).cloned();
         let is_outranked = self.is_outranked(env);
@@ -337,6 +337,8 @@ impl Task {
             return;
         }
         local.replicas.withheld_commit.take_if(|withheld| *withheld <= position);
+        let is_confirmed = self.confirm_commit(env, position);
+        let Some(local) = &mut self.local else { return };
         let copies = &local.replicas.copies;
         let holders = copies.to.iter().filter(|to| copies.has_acked(to, position));
         let holders: Vec<SessionId> = holders.cloned().collect();
@@ -409,7 +411,8 @@ impl Task {
         if changed && local.phase().holds_name() {
             self.publish(env);
         }
-        env.push(Action::Replicated { name: self.name.clone(), position, replicas, wanted });
+        let name = self.name.clone();
+        env.push(Action::Replicated { name, position, replicas, wanted, is_confirmed });
         if let Some(header) = latest.filter(|latest| latest.position == position) {
             obsolete.retain(|old| !holders.contains(old));
             self.send_obsolete(env, obsolete, &header);

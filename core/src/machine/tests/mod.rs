@@ -35,6 +35,7 @@ mod rules_floor;
 mod rules_joining;
 mod rules_kinds;
 mod rules_liveness;
+mod rules_majority;
 mod rules_max_epoch;
 mod rules_placement;
 mod rules_quarantine;

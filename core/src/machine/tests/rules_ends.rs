@@ -239,6 +239,27 @@ fn a_lost_copy_of_an_end_is_sent_again() {
     }
 }
 
+/// Both sides of a partition have finished a run of the name. The loser's end is sent again with its output.
+#[test]
+fn the_end_of_a_replaced_run_is_acknowledged_and_not_stored_as_that_of_the_winner() {
+    let (mut world, nodes) = World::cluster_of(8, 2, &Setup::default());
+    (world.goal, world.record_messages) = (5, true);
+    world.start(&nodes[0], "a");
+    world.run_for(S * 3);
+    let is_end = |(.., message): &&(_, _, _, Message)| matches!(message, Message::Ended { .. });
+    let (_, from, to, mut message) = world.sent.iter().find(is_end).unwrap().clone();
+    let Message::Ended { claim, spec, .. } = &mut message else { unreachable!() };
+    (claim.run.uuid, spec.run.uuid) = (Uuid::nil(), Uuid::nil());
+    let loser = claim.run;
+    // The receiver knows the winner's end, but not its output.
+    world.nodes.get_mut(&to).unwrap().machine.update(&name("a"), |task, _| {
+        task.end.as_deref_mut().unwrap().lacks_output = true;
+    });
+    world.give(&to, Event::Message { from, message });
+    let is_reply = |it: &Message| matches!(it, Message::EndedReply { run, .. } if *run == loser);
+    assert!(world.sent.iter().any(|(.., message)| is_reply(message)));
+}
+
 #[test]
 fn the_end_on_a_single_node_is_copied_to_the_first_node_that_joins() {
     let setup = Setup::default();

@@ -2,11 +2,11 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 use super::Handle;
 use super::effects::Transaction;
@@ -22,6 +22,7 @@ use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
 use crate::rules::nodes::Nodes;
 use crate::task::Job;
+use crate::task::majority_wait::TimeLimit;
 
 /// The default is long enough for a takeover from a node that has fallen silent.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -144,8 +145,9 @@ pub(crate) async fn start_and_ask(
         // The delivery reports the error.
         return deliver_within(node.backend(), named, errand, patience, message).await;
     };
-    let (began, mut backoff) = (Instant::now(), START_BACKOFF);
-    let left = || patience.saturating_sub(began.elapsed());
+    let (limit, mut backoff) = (TimeLimit::new(patience), START_BACKOFF);
+    let left = || limit.left();
+    node.local().until_majority(named.kind, patience).await?;
     let state = || named.entry().filter(|entry| !entry.expired).map(|entry| entry.state);
     let why = loop {
         let task = match state() {
@@ -175,6 +177,9 @@ pub(crate) async fn start_and_ask(
         }
         sleep(backoff.next_delay()).await;
     };
+    if node.local().lacks_majority(named.kind) {
+        return Err(node.local().no_majority().await.into());
+    }
     let why = node.local().restart_wait().await.unwrap_or(why);
     Err(MailError::NotStarted { name: named.name.clone(), why })
 }
@@ -197,6 +202,7 @@ pub(crate) async fn start(
                 Err(
                     error @ (RunError::NotUp(_)
                     | RunError::NotReady
+                    | RunError::NoMajority(_)
                     | RunError::Full
                     | RunError::Refused(_)
                     | RunError::Superseded
@@ -208,7 +214,7 @@ pub(crate) async fn start(
             sleep(backoff.next_delay()).await;
         }
     };
-    let started = timeout(patience, starting).await;
+    let started = TimeLimit::new(patience).run(pin!(starting)).await;
     started.unwrap_or(Err(last))
 }
 

@@ -63,8 +63,8 @@ pub struct Subscribing<E> {
 /// The events of one run of a task, in order. The stream ends with the run, or when this node
 /// closes. Like a [`Handle`], it keeps its node alive. `next` is cancel-safe.
 ///
-/// One case spans two runs: without a store, each side of a partition can start its own run of a name,
-/// and one of them loses. A subscription by name then gets [`Update::Lagged`] and, if the winner has
+/// One case spans two runs: without a store or a [majority](crate::NodeBuilder::require_majority), each side of
+/// a partition can start its own run of a name, and one of them loses. A subscription by name then gets [`Update::Lagged`] and, if the winner has
 /// not ended, that run's events from number 1.
 /// The subscriber must then discard the losing run's events. A stream from that run's own handle
 /// ends instead.

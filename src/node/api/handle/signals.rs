@@ -13,6 +13,7 @@ use crate::node::api::node::Node;
 use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError, SignalError};
+use crate::node::shared::local::LocalNode;
 use crate::rules::claim::Spec;
 use crate::rules::compat::Feature;
 use crate::rules::ids::InvalidName;
@@ -126,23 +127,27 @@ fn send(
         if let Some(older) = node.local().older_node(Feature::Signals).await? {
             return Err(SignalError::OlderNode(older));
         }
-        let backend = node.backend();
-        let sending: BoxFuture<'_, _> = match target {
-            Target::Run => {
-                let task = task.map_err(HandleError::from)?;
-                Box::pin(async move { backend.signal(&task, signal).await })
-            }
-            Target::Started(start) => {
-                let task = start.await?;
-                Box::pin(async move { backend.signal(&task, signal).await })
-            }
+        let (backend, local) = (node.backend(), node.local());
+        let task = match target {
+            Target::Run => task.map_err(HandleError::from)?,
+            Target::Started(start) => start.await?,
             Target::Next(next, kind) => {
-                Box::pin(backend.signal_or_follow_up((next?, kind), signal))
+                let next = next?;
+                let send =
+                    || in_time(local, backend.signal_or_follow_up((next.clone(), kind), signal));
+                return local.with_majority(Some(kind), send).await;
             }
         };
-        let sending = timeout(node.local().call_timeout, sending);
-        yielding(pin!(sending)).await.unwrap_or(Err(SignalError::TimedOut))
+        local.with_majority(task.kind, || in_time(local, backend.signal(&task, signal))).await
     })
+}
+
+fn in_time<'a>(
+    node: &LocalNode,
+    sending: impl Future<Output = Result<(), SignalError>> + Send + 'a,
+) -> BoxFuture<'a, Result<(), SignalError>> {
+    let sending = timeout(node.call_timeout, Box::pin(sending));
+    Box::pin(async move { yielding(pin!(sending)).await.unwrap_or(Err(SignalError::TimedOut)) })
 }
 
 impl<T> fmt::Debug for Sending<T> {

@@ -119,6 +119,7 @@ impl Node {
         query: &TaskQuery,
         cursor: BulkCursor,
     ) -> Result<BulkProgress, RunError> {
+        self.local().until_majority(None, self.local().call_timeout).await?;
         self.backend().call(None, |it| it.check_bulk(command)).await?;
         let until_ms = cursor.until_ms;
         let (began, mut progress) =

@@ -3,9 +3,12 @@
 //! Each node keeps all of them, also in its data directory, and merges those of its peers:
 //! `src/node/control/pauses.rs`.
 
+use tokio::time::{Instant, sleep};
+
 use crate::node::shared::error::ControlError;
 use crate::node::shared::local::LocalNode;
 use crate::node::wire::question::{Question, Reply};
+use crate::rules::backoff::Backoff;
 use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
 use crate::rules::ids::Name;
@@ -16,7 +19,17 @@ pub(crate) async fn change_controls(
     change: ControlChange,
 ) -> Result<(), ControlError> {
     let (settings, saving) = node.read(move |control| control.change_controls(&change)).await?;
-    node.inquire_with(Feature::Controls, Question::Settings(settings)).await?;
+    let (question, began) = (Question::Settings(settings), Instant::now());
+    let mut backoff = Backoff::new(node.convergence / 20, node.convergence);
+    // A split is noticed late, so a second node must have the change.
+    while node.inquire_with(Feature::Controls, question.clone()).await?.len() < 2
+        && !node.read(|control| control.machine().decides_alone()).await?
+    {
+        if began.elapsed() >= node.call_timeout {
+            return Err(node.no_majority().await.into());
+        }
+        sleep(backoff.next_delay()).await;
+    }
     if let Some(saving) = saving {
         // A failure is logged, and the peers have the change.
         let _ = saving.await;

@@ -92,7 +92,10 @@ impl Control {
                 Reply::Done
             }
             Question::DismissLost(node) => {
-                self.inspection.lost.dismiss(&node).then_some(Reply::Done)?
+                let was_lost =
+                    self.inspection.lost.dismiss(&node) | self.machine.misses_member(&node);
+                self.feed(Event::NodeLost(node));
+                was_lost.then_some(Reply::Done)?
             }
             Question::Reveal(name) => {
                 self.feed(name.map_or(Event::RevealQuiet(None), Event::ClaimRequested));

@@ -81,6 +81,7 @@ impl Control {
             self.of_settings(),
             self.network_faults(),
             self.of_network(),
+            vec![self.of_minority()],
             self.of_disk(),
             vec![self.of_failures()],
             vec![self.of_store(), self.of_split_locks(), self.of_split_actors()],
@@ -116,6 +117,16 @@ impl Control {
             )
         });
         vec![blocked, lost, mute, overloaded]
+    }
+
+    fn of_minority(&self) -> Option<Why> {
+        let cause = self.machine.is_in_minority().then(|| self.machine.minority().cause())?;
+        let why = Why::urgent(
+            "no_majority",
+            format!("{cause}, so it starts no new run and confirms nothing"),
+            "check the network; only if the others are gone for good, let this node continue without them",
+        );
+        Some(why.with_command("stop-waiting", self.me.node.as_str()))
     }
 
     fn of_network(&self) -> Vec<Option<Why>> {

@@ -253,6 +253,7 @@ impl Cluster {
             Action::RetractDesired(_) => self.publish(at, |mine| mine.desired = None),
             Action::PublishLoad(load) => self.publish(at, |mine| mine.load = load),
             Action::ImportStage(_) | Action::SetResuming(_) => {}
+            Action::SetMajority(_) | Action::PermitEnd { .. } => {}
             Action::SetHeader { state, version, watermark, released } => {
                 self.nodes[at].header = (state, version, watermark, released);
             }
@@ -284,7 +285,7 @@ impl Cluster {
                     copy.stop = Some(copy.stop.unwrap_or(never).min(by));
                 }
             }
-            Action::Reconcile { spec, epoch, branches } => {
+            Action::Reconcile { spec, epoch, branches, .. } => {
                 let chosen = reconcile(branches, |_, _| Choice::MoreProgress);
                 follows.push_back((at, Event::Reconciled { name: spec.name, epoch, chosen }));
             }

@@ -96,6 +96,7 @@ impl World {
             }),
             Action::PublishLoad(load) => self.publish(session, |mine| mine.load = load),
             Action::ImportStage(_) | Action::SetResuming(_) => {}
+            Action::SetMajority(_) | Action::PermitEnd { .. } => {}
             Action::Start {
                 spec,
                 lease,
@@ -139,6 +140,7 @@ impl World {
                 }
             }
             Action::StoreEnd { end, spec, output, from } => {
+                assert_eq!(end.claim.run, spec.run, "the real store refuses this end");
                 let (name, run) = (spec.name.clone(), spec.run);
                 let full = self.nodes[session].disk_full;
                 let error = full.then(|| "no space left".to_owned());
@@ -222,7 +224,7 @@ impl World {
                     }
                 }
             }
-            Action::Reconcile { spec, epoch, branches } => {
+            Action::Reconcile { spec, epoch, branches, .. } => {
                 let chosen = reconcile(branches, self.chooses);
                 let event = Event::Reconciled { name: spec.name, epoch, chosen };
                 let take = self.choosing_takes;
@@ -236,7 +238,7 @@ impl World {
             Action::EndWait { name, .. } => *self.wakes.entry(name).or_default() += 1,
             Action::EndProcess { .. } => self.crash(session),
             Action::PermitSteps { until, fences } => (node.permit, node.fences) = (until, fences),
-            Action::Replicated { name, position, replicas, wanted } => {
+            Action::Replicated { name, position, replicas, wanted, .. } => {
                 if replicas >= wanted.min(1) {
                     node.durable_seq.insert(name.clone(), position.seq);
                 }

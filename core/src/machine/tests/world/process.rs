@@ -46,6 +46,7 @@ pub(in super::super) struct Setup {
     pub seeds: bool,
     pub replicas: usize,
     pub known_dead: bool,
+    pub requires_majority: bool,
     pub max_running: u32,
     pub max_names: usize,
     pub has_ledger: bool,
@@ -78,6 +79,7 @@ impl Default for Setup {
             seeds: true,
             replicas: 2,
             known_dead: true,
+            requires_majority: true,
             max_running: 1000,
             max_names: 100_000,
             has_ledger: false,
@@ -122,6 +124,8 @@ impl Setup {
         let finish_here = self.kinds.iter().filter(|_| self.finish_here);
         let finish_here = finish_here.map(|(kind, _)| Kind::new(kind).unwrap()).collect();
         let voters: Voters = self.voters.iter().map(|node| NodeId::new(node).unwrap()).collect();
+        // No two live processes share an address.
+        let port = xxhash_rust::xxh3::xxh3_64(me.to_string().as_bytes()) as u16;
         let record = NodeRecord {
             location: self.location.clone(),
             revision: self.revision.to_owned(),
@@ -133,7 +137,7 @@ impl Setup {
             durable: Some(self.durable),
             voters_digest: voters.digest(),
             labels: self.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
-            ..NodeRecord::new(([127, 0, 0, self.ip], 1).into())
+            ..NodeRecord::new(([127, 0, 0, self.ip], port).into())
         };
         let stored = disk.runs.values().map(|run| StoredRun {
             spec: run.spec.clone(),
@@ -172,6 +176,7 @@ impl Setup {
             has_ledger: self.has_ledger,
             archive,
             trusts_refusals: self.known_dead,
+            requires_majority: self.requires_majority,
             kind_limits: self
                 .kind_limit
                 .map(|limit| (Kind::new("count").unwrap(), limit))
