@@ -340,6 +340,11 @@ impl Verdict {
         }
     }
 
+    /// Counts a case in which a rule was waived.
+    pub(crate) fn excuse(&mut self, excuse: Excuse, is_broken: bool) {
+        *self.excused.entry(excuse).or_default() += Excused { cases: 1, broken: is_broken.into() };
+    }
+
     /// It held so often.
     fn held(&mut self, what: Invariant, times: u64) {
         if times > 0 {

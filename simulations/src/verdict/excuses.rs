@@ -1,4 +1,4 @@
-//! The reasons for which the workload's model waives a rule. `README.md` explains each.
+//! The reasons for which a rule is waived. `README.md` explains each.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -29,6 +29,7 @@ pub(crate) enum Excuse {
     SpreadAfterRestart,
     NapResumed,
     RetriedChildWaits,
+    FrozenOwner,
 }
 
 impl Excuse {
@@ -59,7 +60,8 @@ impl Excuse {
             | Self::LostRequest
             | Self::Importing
             | Self::SpreadAfterRestart
-            | Self::NapResumed => (10, 8),
+            | Self::NapResumed
+            | Self::FrozenOwner => (10, 8),
         };
         Excused { cases, broken }
     }

@@ -3,7 +3,7 @@
 
 use handover::Mode;
 
-use super::{Circumstances, Invariant, Pair, Verdict, pairs, seconds};
+use super::{Circumstances, Excuse, Invariant, Pair, Verdict, pairs, seconds};
 use crate::fabric::{Nanos, nanos};
 use crate::observer::{Record, Span};
 
@@ -31,7 +31,11 @@ pub(super) fn judge(
         after_waking.or_else(|| around.untold_until(pair)).unwrap_or(pair.start)
     };
     for pair in pairs(&busy) {
-        verdict.check(Invariant::F1, pair.stop <= allowed(&pair), || pair.to_string());
+        if pair.stop <= allowed(&pair) {
+            verdict.excuse(Excuse::FrozenOwner, true);
+        } else {
+            verdict.check(Invariant::F1, false, || pair.to_string());
+        }
     }
     // Who wakes up can end a step in no time.
     for span in &busy {

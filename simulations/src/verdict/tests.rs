@@ -219,7 +219,9 @@ fn in_quorum_a_frozen_machine_goes_on_beside_the_winner_until_a_cut_fences_one()
         let reach = apart(&[window(2 * S, None)]);
         let verdict = judged_amid(&timeline, &spans, &reach, Mode::Quorum, false);
         let label = Invariant::F1.to_string();
-        verdict.violations.iter().any(|found| found.starts_with(&label))
+        let is_broken = verdict.violations.iter().any(|found| found.starts_with(&label));
+        assert_eq!(verdict.excused.contains_key(&Excuse::FrozenOwner), !is_broken);
+        is_broken
     };
     assert!(!broken(&[FaultKind::Freeze, FaultKind::Cut], woke + within));
     assert!(broken(&[FaultKind::Freeze, FaultKind::Cut], woke + within + 1));

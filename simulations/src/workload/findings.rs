@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::fabric::Nanos;
-use crate::verdict::{Excuse, Excused, Invariant, Verdict, seconds};
+use crate::verdict::{Excuse, Invariant, Verdict, seconds};
 
 /// The verdict so far.
 #[derive(Debug, Default)]
@@ -40,21 +40,16 @@ impl Findings {
         if !holds {
             tracing::debug!(target: "simulations::workload", name = task, %excuse, "excused: {}", otherwise());
         }
-        self.count(excuse, !holds);
+        self.verdict.excuse(excuse, !holds);
     }
 
     /// Counts a case whose rules are not evaluated at all.
     pub(super) fn skip(&mut self, excuse: Excuse) {
-        self.count(excuse, false);
+        self.verdict.excuse(excuse, false);
     }
 
     /// Counts a case that would be a violation without the excuse.
     pub(super) fn tolerate(&mut self, excuse: Excuse) {
-        self.count(excuse, true);
-    }
-
-    fn count(&mut self, excuse: Excuse, is_broken: bool) {
-        *self.verdict.excused.entry(excuse).or_default() +=
-            Excused { cases: 1, broken: is_broken.into() };
+        self.verdict.excuse(excuse, true);
     }
 }

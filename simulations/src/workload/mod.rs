@@ -306,7 +306,9 @@ impl Workload {
         for (invariant, times) in found.checks {
             *verdict.checks.entry(invariant).or_default() += times;
         }
-        verdict.excused = found.excused;
+        for (excuse, cases) in found.excused {
+            *verdict.excused.entry(excuse).or_default() += cases;
+        }
         verdict.violations.extend(found.violations);
         model.steps
     }
