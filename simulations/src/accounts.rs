@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use handover::actor::{Actor, ActorCx, Handler};
+use handover::flow::StepCx;
 use handover::prelude::*;
 use handover::{Node, NodeBuilder};
 use rand::RngExt;

@@ -19,7 +19,7 @@ impl Carried {
 
     /// Adds the fields to a value that this build has encoded.
     pub(crate) fn add_to(&mut self, encoded: Bytes) -> Bytes {
-        self.add_within(&encoded, &encoded)
+        if self.is_empty() { encoded } else { self.add_within(&encoded, &encoded) }
     }
 
     /// The same for a value that is a `part` of the `whole`. Forgets the fields of a struct that is

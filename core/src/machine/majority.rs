@@ -37,6 +37,13 @@ pub(crate) struct Majority {
     has_warned: bool,
 }
 
+impl Majority {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.roster.as_ref().map_or(0, Roster::len) + self.asked.len() + self.without_roster.len()
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Standing {
     #[default]

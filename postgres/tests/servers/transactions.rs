@@ -1,8 +1,6 @@
 //! Users' transactions beside each other, at each isolation level.
 
-use std::time::Duration;
-
-use handover::store::{Action, Filter, Ledger, Store};
+use handover::store::{Action, Ledger, Store};
 use handover_postgres::Postgres;
 use tokio_postgres::Client;
 

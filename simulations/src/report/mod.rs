@@ -140,9 +140,7 @@ impl Report {
             after_heal_bound_ms: after_heal.unwrap_or_default() as f64 / 1e6,
             gaps: Spread::of(durations.gaps),
             detections: Spread::of(durations.detections),
-            unnoticed: Spread::of(
-                outcomes.iter().flat_map(|run| run.verdict.unnoticed.clone()).collect(),
-            ),
+            unnoticed: Spread::of(outcomes.iter().flat_map(|run| run.verdict.unnoticed.clone())),
             checks: checks.collect(),
             excused: sum(outcomes, |run| run.verdict.excused.clone()),
             work: outcomes.iter().map(|run| run.verdict.work).fold(Work::default(), Work::merge),

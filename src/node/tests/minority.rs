@@ -10,6 +10,7 @@ use crate::error::Result;
 use crate::flow::{Flow, FlowCx};
 use crate::node::shared::error::{ControlError, SignalError};
 use crate::node::wire::question::NodeOrder;
+use crate::rules::controls::Target;
 use crate::store::Enqueue;
 use crate::task::Retry;
 use crate::task::signals::Signal;
@@ -94,7 +95,7 @@ impl Flow for Caller {
     async fn run(&self, f: &mut FlowCx, delay: &Duration) -> Result<u64> {
         f.sleep("delay", *delay).await?;
         let call = f.step("calls", async |s| {
-            let node = s.node();
+            let node = s.node()?;
             self.0.lock().unwrap().push(node.session().node.to_string());
             let started = node.run::<Asked>("from-step", ()).await?;
             started.signal(APPROVED, true).await?;
@@ -198,7 +199,10 @@ async fn an_isolated_node_fails_each_kind_of_call_and_says_why() {
     assert!(matches!(signal, Err(SignalError::Task(HandleError::NoMajority(_)))), "{signal:?}");
     assert!(matches!(task.pause().await, Err(HandleError::NoMajority(_))));
     assert!(matches!(task.cancel().await, Err(HandleError::NoMajority(_))));
-    assert!(matches!(a.pause_kind("till").await, Err(ControlError::NoMajority(_))));
+    assert!(matches!(
+        a.pause_all(Target::Kind(Kind::new("till").unwrap()), "").await,
+        Err(ControlError::NoMajority(_))
+    ));
     a.run::<Till>("till", ()).await.expect("a running task can be joined");
 
     let troubles = a.overview().await.unwrap().troubles;
@@ -285,7 +289,8 @@ async fn a_task_that_forces_checkpoints_continues_without_a_majority() {
     cluster.set_cut("a", true);
     sleep(TAKEOVER).await;
     let before = task.progress().await.unwrap().done;
-    counted(&task, before + 5).await;
+    sleep(10 * SECOND).await;
+    assert!(task.progress().await.unwrap().done >= before + 8);
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,6 +18,7 @@ fn lost<A: Serialize, B: Serialize + DeserializeOwned>(written: &A) -> Option<(S
     let loss = loss::<B>(&stored, Value::State, &limits)?;
     match loss {
         Loss::Fields { dropped, filled } => Some((dropped.join(" "), filled.join(" "))),
+        Loss::Unknown(fields) => Some((fields.join(" "), String::new())),
         Loss::Values(values) => Some((values.join(" "), String::new())),
     }
 }

@@ -87,7 +87,7 @@ async fn actor_handles_each_key_once_and_keeps_nothing_of_a_failed_message() {
 
     counter.ask(Close).await.unwrap();
     assert!(matches!(counter.ask(Add(1)).await, Err(MailError::Closed { .. })));
-    assert_eq!(counter.or_reopen().ask(Add(1)).await.unwrap(), 1);
+    assert_eq!(counter.clone().or_reopen().ask(Add(1)).await.unwrap(), 1);
 
     soon(counter.delete()).await.unwrap();
     assert_eq!(counter.state().await.unwrap(), 0);

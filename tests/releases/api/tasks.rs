@@ -129,7 +129,7 @@ fn trial_reports_answers_and_events() {
 }
 
 async fn _in_a_step(cx: &mut Cx) -> Result<Step<Vec<u64>>> {
-    let _: (String, u64) = (cx.effect_key("charge"), cx.fence().epoch.0);
+    let _: (String, u64) = (cx.effect_key("charge", 1), cx.fence().epoch.0);
     cx.progress(1, 2);
     cx.checkpoint_now();
     let child = cx.child::<Double>("title", 0).await?;

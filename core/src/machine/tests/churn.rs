@@ -28,6 +28,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
     let Env {
         import: _,
         members,
+        majority,
         forgotten: ForgottenSessions { sessions, records, scanned_at: _ },
         evidence:
             PeerEvidence {
@@ -105,6 +106,7 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
         ("sessions with claims", by_session),
         ("sessions' releases", released),
         ("members", members.iter().count()),
+        ("roster", majority.len()),
         ("watched peers", unresponsive.len()),
         ("rivalries", conflicts.len()),
         ("starts", starts.len()),

@@ -14,7 +14,8 @@ fn starters(world: &mut World, nodes: &[SessionId]) -> Vec<usize> {
     let start = |(index, node)| world.start(node, &format!("{index} at {now:?}"));
     let calls: Vec<u64> = nodes.iter().enumerate().map(start).collect();
     world.run_for(S * 8);
-    let has_started = |index: &usize| match world.nodes[&nodes[*index]].replies.get(&calls[*index]) {
+    let has_started = |index: &usize| match world.nodes[&nodes[*index]].replies.get(&calls[*index])
+    {
         Some(Ok(_)) => true,
         None | Some(Err(CallError::NoMajority(_))) => false,
         Some(Err(other)) => panic!("{other}"),

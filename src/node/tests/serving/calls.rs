@@ -218,7 +218,7 @@ impl Run for Barrier {
             match cx.receive::<bool>().await {
                 Some(request) if request.message => waiting.push(request),
                 Some(request) => {
-                    waiting.drain(..).chain([request]).for_each(|it| it.answer_unsaved(()))
+                    waiting.drain(..).chain([request]).for_each(|it| it.answer_unsaved(()));
                 }
                 None => {}
             }
