@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use crate::ids::SessionId;
+use crate::ids::{NodeId, SessionId};
 use crate::members::{Members, Peer};
 use crate::record::NodeRecord;
 
@@ -129,6 +129,13 @@ impl Peer {
 }
 
 impl Members {
+    /// A peer that is not gone, and whose release is older than 0.5.0 (Rule 44).
+    pub fn outdated_node(&self) -> Option<&NodeId> {
+        let is_outdated = |peer: &Peer| peer.record.as_ref().is_some_and(|it| !it.orders_holders);
+        let found = self.iter().find(|(_, peer)| peer.gone.is_none() && is_outdated(peer));
+        found.map(|(session, _)| &session.node)
+    }
+
     pub(crate) fn supports(&self, session: &SessionId, feature: Feature) -> bool {
         self.get(session).is_some_and(|peer| peer.supports(feature))
     }

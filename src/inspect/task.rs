@@ -315,6 +315,7 @@ impl TaskInfo {
 /// | `too_many_names` | The node tracks too many unfinished tasks (`max_names`), so it cannot start new ones. | Raise `max_names`. |
 /// | `cluster_not_met` | The node has met neither a running node nor a majority of its seeds, or reaches a seed only over TCP, so it starts nothing. | Fix what it names. If no other node is running, run `handover stop-waiting`. |
 /// | `no_majority` | The node hears no majority of the members, so it starts no new run and confirms nothing. | Fix the network. If the other nodes are gone for good, run `handover stop-waiting`. |
+/// | `outdated_peer` | A peer runs a release before 0.5.0. A starting node stays unready, and a running node continues. | Upgrade that peer to 0.5.0, or stop it. |
 /// | `unreachable_address` | Other nodes do not reach the node at the address that it advertises. A starting node stays unready. | Fix `listen` or `advertise`, on the peer that it names too. |
 /// | `check_not_passed` | The service's own `ready_check` has not passed. It needs you after 30 s. | Fix the check's error, or undo the rollout. |
 /// | `joining` | A starting node is still waiting for known peers to answer. This is flagged after twice the sum of `solo_after` and `boot_wait` (30 s by default). | Start those peers, or fix the network. |

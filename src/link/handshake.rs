@@ -69,7 +69,7 @@ pub(super) enum DialError {
     #[error("the handshake stalled at its first large packet")]
     Stalled,
     #[error("another session, {found}, answered")]
-    WrongPeer { found: SessionId, stance: Stance },
+    WrongPeer { found: SessionId, stance: Stance, is_outdated: bool },
     #[error("the peer prefers another connection")]
     Rejected,
     #[error("the peer failed authentication: check its address and the cluster's key")]
@@ -239,7 +239,9 @@ pub(super) async fn dial(
         .and_then(|plain| rmp_serde::from_slice(plain).ok())
         .ok_or(DialError::NotAuthentic)?;
     if peer.session != *expected {
-        return Err(DialError::WrongPeer { stance: peer.stance(), found: peer.session });
+        // Only releases before 0.5.0 do not pad.
+        let (stance, is_outdated) = (peer.stance(), !peer.pads);
+        return Err(DialError::WrongPeer { found: peer.session, stance, is_outdated });
     }
     let patience = peer.patience();
     let (encryptor, decryptor) = encryption::split(noise).map_err(|_| DialError::NotAuthentic)?;

@@ -12,6 +12,8 @@ mod frame;
 mod handshake;
 mod listener;
 mod outbox;
+#[cfg(test)]
+pub(crate) mod outdated;
 mod packets;
 mod peer;
 mod probe;

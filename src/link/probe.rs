@@ -49,16 +49,13 @@ impl Prober {
     }
 
     pub(crate) async fn probe(&self, address: SocketAddr) -> SeedAnswer {
-        let Shared { local, network, .. } = &*self.0;
         // Behind NAT, a node may be unable to reach its own address.
-        if address == local.address {
+        if address == self.own_address() {
             return SeedAnswer::OwnAddress;
         }
-        let dial =
-            async { handshake::dial(network.connect(address).await?, local, &local.session).await };
-        match timeout(self.0.handshake_timeout(), dial).await {
+        match timeout(self.0.handshake_timeout(), self.dial(address)).await {
             Ok(Ok(_)) => SeedAnswer::OwnAddress,
-            Ok(Err(DialError::WrongPeer { found, stance })) => SeedAnswer::Node(found, stance),
+            Ok(Err(DialError::WrongPeer { found, stance, .. })) => SeedAnswer::Node(found, stance),
             Ok(Err(DialError::Refused)) => SeedAnswer::Refused,
             Ok(Err(DialError::Io(error))) if error.kind() != ErrorKind::InvalidData => {
                 SeedAnswer::Silent
@@ -66,5 +63,19 @@ impl Prober {
             Ok(Err(_)) => SeedAnswer::BadHandshake,
             Err(_) => SeedAnswer::Silent,
         }
+    }
+
+    /// The peer at an address, and whether its release is older than 0.5.0. The caller limits the wait.
+    pub(crate) async fn release_at(&self, address: SocketAddr) -> Option<(SessionId, bool)> {
+        match self.dial(address).await {
+            Err(DialError::WrongPeer { found, is_outdated, .. }) => Some((found, is_outdated)),
+            _ => None,
+        }
+    }
+
+    /// Expects this node's own session, so that every peer gives [`DialError::WrongPeer`].
+    async fn dial(&self, address: SocketAddr) -> Result<handshake::Dialled, DialError> {
+        let Shared { local, network, .. } = &*self.0;
+        handshake::dial(network.connect(address).await?, local, &local.session).await
     }
 }

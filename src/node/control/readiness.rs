@@ -50,7 +50,11 @@ impl Control {
         self.warn(format!("this node {text}; {advice}{command}"));
     }
 
+    /// Also names an outdated peer of a node that is up.
     pub(super) fn why_unready(&self) -> Option<Why> {
+        if let Some(why) = self.why_outdated() {
+            return Some(why);
+        }
         if let Some(why) = self.why_unreachable() {
             return Some(why);
         }
@@ -59,6 +63,19 @@ impl Control {
         }
         let is_up = matches!(self.machine.state(), NodeState::Up | NodeState::Cordoned);
         (is_up && self.machine.check() != CheckState::Passed).then(|| self.why_unchecked())
+    }
+
+    fn why_outdated(&self) -> Option<Why> {
+        let node = self.machine.members().outdated_node()?;
+        let effect = match self.machine.state() {
+            NodeState::Joining => "so it is not ready and starts nothing",
+            _ => "so no new node becomes ready",
+        };
+        Some(Why::urgent(
+            "outdated_peer",
+            format!("has a peer, {node}, that runs a release of handover before 0.5.0, {effect}"),
+            format!("upgrade {node} to 0.5.0, or stop it"),
+        ))
     }
 
     fn why_unjoined(&self) -> Why {

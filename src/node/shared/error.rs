@@ -170,6 +170,19 @@ pub enum StartError {
         /// The reason why the seed was rejected.
         why: String,
     },
+    /// The first seed that answered runs a release of handover before 0.5.0. A node that learns of
+    /// such a peer only after `start` stays unready until that peer is gone.
+    #[error(
+        "the node {node} at {address} runs a release of handover before 0.5.0, which cannot share \
+         a cluster with this one: upgrade all nodes to 0.5.0 first"
+    )]
+    #[non_exhaustive]
+    OutdatedPeer {
+        /// The peer's id.
+        node: NodeId,
+        /// The seed at which it answered.
+        address: SocketAddr,
+    },
     /// The store belongs to another cluster, or did not answer.
     #[error(transparent)]
     Store(#[from] StoreError),

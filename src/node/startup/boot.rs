@@ -386,6 +386,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let record = publish_record(&parts, &disk, &network, &revision, since_ms, rollout, location)?;
     // Only once peers can learn of this session: a session that no peer knows proves nothing.
     disk.is_of(me.nonce).await?;
+    super::outdated::refuse(&network.links.prober(), &network.discovery.named.addresses).await?;
     let recorded = disk.keep.import_stage();
     let import = match &client {
         Some(client) if client.has_ledger() => ImportStage::at_start(recorded),

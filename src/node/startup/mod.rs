@@ -11,6 +11,7 @@ pub(crate) mod detached;
 pub(super) mod environment;
 mod listen;
 mod location;
+mod outdated;
 mod paused;
 pub(super) mod revision;
 pub(super) mod seeds;

@@ -75,6 +75,7 @@ mod minority;
 mod names;
 mod network_faults;
 mod once;
+mod outdated_peers;
 mod overload;
 mod own_address;
 mod paused;

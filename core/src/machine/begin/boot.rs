@@ -157,7 +157,7 @@ impl Machine {
         if status.state != NodeState::Joining {
             return false;
         }
-        if boot.is_unreachable {
+        if boot.is_unreachable || members.outdated_node().is_some() {
             return true;
         }
         if !config.rollout.waits_for_cluster {
@@ -177,6 +177,10 @@ impl Machine {
 
     /// Brings the node up on an operator's assurance that the nodes which it has not met run no tasks.
     pub(crate) fn start_without_cluster(&mut self) {
+        // The assurance does not cover a node that is known to be there.
+        if self.env.members.outdated_node().is_some() {
+            return;
+        }
         let text = "this node starts without the nodes that it has not met, as an operator has \
                     ordered: if they are running, tasks can run twice";
         self.env.notify(Notice::Warning(text.to_owned()));

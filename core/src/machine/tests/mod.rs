@@ -18,6 +18,7 @@ mod main_paths;
 mod many_names;
 mod model;
 mod model_check;
+mod outdated_peers;
 mod overload;
 mod regressions;
 mod reported_causes;

@@ -49,6 +49,8 @@ pub(in super::super) struct Setup {
     pub requires_majority: bool,
     pub max_running: u32,
     pub max_names: usize,
+    /// Its record is that of a release before 0.5.0.
+    pub is_outdated: bool,
     pub has_ledger: bool,
     pub max_ended_bytes: usize,
     pub kind_limit: Option<usize>,
@@ -82,6 +84,7 @@ impl Default for Setup {
             requires_majority: true,
             max_running: 1000,
             max_names: 100_000,
+            is_outdated: false,
             has_ledger: false,
             max_ended_bytes: DEFAULT_BUDGET,
             kind_limit: None,
@@ -137,6 +140,7 @@ impl Setup {
             durable: Some(self.durable),
             voters_digest: voters.digest(),
             labels: self.labels.iter().map(|label| Label::new(label).unwrap()).collect(),
+            orders_holders: !self.is_outdated,
             ..NodeRecord::new(([127, 0, 0, self.ip], port).into())
         };
         let stored = disk.runs.values().map(|run| StoredRun {
