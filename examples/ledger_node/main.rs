@@ -129,8 +129,8 @@ async fn main() -> anyhow::Result<ExitCode> {
     match node.leave().await {
         // They find out by themselves.
         Err(LeaveError::Unheard { .. }) => say(&Event::Unheard),
-        // The report's exit code says so.
-        Err(error @ LeaveError::Lost(_)) => eprintln!("{error}"),
+        // The log and the report's exit code say so.
+        Err(LeaveError::Lost(_)) => {}
         left => left?,
     }
     Ok(report.exit_code())

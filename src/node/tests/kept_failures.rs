@@ -10,6 +10,7 @@ use crate::{HandleError, OutputError};
 /// With so few names, a node keeps no end whole.
 const RETIRES: usize = 19;
 const KEEPS_WHOLE: usize = 1000;
+const MAX_OUTPUT: usize = 60_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Fills its state with the given number of bytes, and returns them once it is mended.
@@ -33,7 +34,7 @@ impl Task for Import {
             return Ok(Step::More);
         }
         match self.is_mended.load(Ordering::Relaxed) {
-            true => Ok(Step::Done(rows.clone())),
+            true => Ok(Step::Done(rows[..rows.len().min(MAX_OUTPUT)].to_owned())),
             false => Err(Error::fatal("a bad row")),
         }
     }
@@ -88,8 +89,8 @@ async fn a_failure_outlasts_a_long_stop_and_does_not_return_after_its_retry() {
         let task = a.run::<Import>("import", len).await.unwrap();
         import.mend();
         task.retry().await.unwrap();
-        // The large state is no valid output, so that run fails again.
-        assert_eq!((task.output().await.is_ok(), import.starts()), (len == 9, 1));
+        let output = timeout(SOON, task.output()).await.unwrap().unwrap();
+        assert_eq!((output.len(), import.starts()), (len.min(MAX_OUTPUT), 1));
         if len == 9 {
             outlast_tombstones().await;
             assert_eq!(reasons(&a).await, [""; 0]);

@@ -286,10 +286,10 @@ fn frames_of_the_first_release_are_salvaged_whole_and_damaged_ones_safely() {
 fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
     let messages = "Relay State Unheard Hearsay Leave LeaveHeard Dead Gone Buried Obsolete Start StartReply Ask Answers \
                     Offer OfferReply Move Withdraw Checkpoint CheckpointReply Transferred Taken FindState States GetState \
-                    StateData Ended EndedReply Desire Desired Vote Votes Found Restart Retired ArchiveOffer ArchivePull \
+                    StateData Ended EndedReply Desire Desired Vote Votes Found Restart AskRoster Roster Retired ArchiveOffer ArchivePull \
                     ArchivePage";
     for (today, first) in [
-        // `Restart` goes only to peers with `Feature::Restarts`.
+        // `Restart` goes only to peers with `Feature::Restarts`, and the next two to those with `Feature::Rosters`.
         // The last four go only to peers whose record says that they retire.
         (words(Message::deserialize), messages),
         // "e" and "m" go only to peers whose record says that they inspect; tests/releases holds that.

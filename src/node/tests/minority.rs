@@ -351,7 +351,9 @@ async fn the_survivor_of_most_hosts_continues_on_an_operators_word() {
 
 #[tokio::test(start_paused = true)]
 async fn the_survivor_continues_once_the_seeds_omit_the_lost_hosts_and_all_their_names_resolve() {
-    for (seeds, continues) in [("cluster:7946", true), ("cluster:7946,gone:7946", false)] {
+    for (seeds, continues) in
+        [("shop-headless:7946", true), ("shop-headless:7946,gone:7946", false)]
+    {
         let (cluster, names) = (Cluster::of("ab").await, Arc::new(Names::default()));
         cluster.nodes.iter().for_each(|(node, _)| names.add(node.address()));
         let c = builder("c", Seeds::Dns(seeds.to_owned()), Arc::default());

@@ -98,7 +98,8 @@ async fn of_new_nodes_without_udp_only_one_gets_ready() {
         seeds.push(free.local_addr().unwrap());
     }
     for (id, address) in ["a", "b", "c"].into_iter().zip(seeds.clone()) {
-        nodes.push(behind(id, seeds.clone().into(), &cable).listen(address).start().await.unwrap());
+        let node = behind(id, seeds.clone().into(), &cable).wait_for_cluster(false);
+        nodes.push(node.listen(address).start().await.unwrap());
     }
     sleep(LONG * 2).await;
     nodes.sort_by_key(|node| node.session().clone());
@@ -115,7 +116,9 @@ async fn of_new_nodes_without_udp_only_one_gets_ready() {
 async fn a_protocol_that_is_blocked_later_is_named() {
     let (a, plug) = (start("a", None).await, Plug::default());
     let b = ready(behind("b", a.address().into(), &plug)).await;
-    for (udp, tcp, expected) in [(true, false, "udp_blocked"), (false, true, "unlinked")] {
+    for (udp, tcp, expected) in
+        [(true, false, "no_majority udp_blocked"), (false, true, "unlinked")]
+    {
         plug.set_cut(udp);
         plug.has_no_streams.send_replace(tcp);
         sleep(LONG).await;

@@ -46,10 +46,22 @@ fn only(node: &Node) -> Nodes {
 
 /// A stable cluster whose first node has the queue, and is behind the plug.
 async fn cluster(size: usize, max_names: usize) -> (Vec<Node>, Plug, Runs) {
+    cluster_with(size, |node| node.max_names(max_names)).await
+}
+
+/// Two nodes, of which the younger starts and ends runs without the older too.
+async fn independent_pair() -> (Vec<Node>, Plug, Runs) {
+    cluster_with(2, |node| node.max_names(RETIRING).require_majority(false)).await
+}
+
+async fn cluster_with(
+    size: usize,
+    change: impl Fn(NodeBuilder) -> NodeBuilder,
+) -> (Vec<Node>, Plug, Runs) {
     let (mut nodes, plug, runs) = (Vec::new(), Plug::default(), Runs::default());
     for index in 0..size {
         let node = builder(&format!("n{index}"), seeds_of(nodes.first()), Arc::default());
-        let node = node.task(runs.clone()).task(Closes).queue().max_names(max_names);
+        let node = change(node.task(runs.clone()).task(Closes).queue());
         if index == 0 {
             nodes.push(ready(node.network(Arc::new(plug.clone()))).await);
             let later = Enqueue::default().after(Duration::from_secs(3600));
@@ -157,7 +169,7 @@ async fn enqueue_joins_a_run_that_only_its_witnesses_know() {
 
 /// Cuts the first node off, and retires a run of "job" on the second.
 async fn end_behind_a_partition(fails: bool) -> (Vec<Node>, Plug, Runs) {
-    let (nodes, plug, runs) = cluster(2, RETIRING).await;
+    let (nodes, plug, runs) = independent_pair().await;
     plug.set_cut(true);
     nodes[1].run_on::<Runs>("job", fails, only(&nodes[1])).await.ok();
     let is_retired = || nodes[1].whereis("job").is_some_and(|it| it.retired.is_some());
@@ -208,7 +220,7 @@ async fn a_task_that_was_queued_in_a_partition_does_not_repeat_the_other_sides_r
 
 #[tokio::test(start_paused = true)]
 async fn enqueue_waits_for_a_tombstone_that_the_retraction_has_overtaken() {
-    let (nodes, plug, runs) = cluster(2, RETIRING).await;
+    let (nodes, plug, runs) = independent_pair().await;
     let first = nodes[1].run_on::<Closes>("job", 1, only(&nodes[1])).await.unwrap();
     plug.has_no_streams.send_replace(true);
     first.call::<(), u64>(SOON, ()).await.unwrap();

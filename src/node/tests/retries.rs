@@ -328,7 +328,7 @@ async fn retry_is_not_accepted_by_a_node_that_has_missed_the_failure_and_cannot_
     let (world, plug) = (World::default(), Plug::default());
     let a = ready(builder("a", Seeds::None, Arc::default()).task(Order(world.clone()))).await;
     let admin = builder("admin", seeds_of(Some(&a)), Arc::default());
-    let admin = ready(admin.network(Arc::new(plug.clone()))).await;
+    let admin = ready(admin.network(Arc::new(plug.clone())).require_majority(false)).await;
     let order = admin.run::<Order>("order", Plan::Plain).await.unwrap();
     until("it runs", || order.state() == Some(TaskState::Running)).await;
     plug.set_cut(true);

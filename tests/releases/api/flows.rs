@@ -89,7 +89,7 @@ impl Flow for Sum {
             })
             .await?;
         let children = f.children::<Double>("children", 2, [number; 2]).await?;
-        let items = f.all("items", 2, [number; 2], async |_, item| Ok(2 * item)).await?;
+        let items = f.all("items", 2, [number, number + 1], async |_, item| Ok(2 * item)).await?;
         Ok(child + step + children.iter().chain(&items).sum::<u64>())
     }
 }
@@ -99,5 +99,5 @@ async fn flow_reads_a_signal_and_joins_its_calls() {
     let node = ready(alone().task(Sum)).await;
     let sum = node.run::<Sum>("sum", ()).await.unwrap();
     soon(sum.signal(NUMBER, 1).key("first")).await.unwrap();
-    assert_eq!(soon(sum.output()).await, Ok(12));
+    assert_eq!(soon(sum.output()).await, Ok(14));
 }

@@ -21,6 +21,7 @@ use crate::machine::task::Task;
 use crate::machine::{Env, Machine, OnLostState};
 use crate::message::{Answer, Message, NameHistory, Verdict};
 use crate::record::NodeState;
+use crate::roster::RosterReport;
 use crate::time::Time;
 
 /// A case with more states than this means that messages never stop.
@@ -169,6 +170,11 @@ pub(super) fn machine(me: usize, knows: &[Knows], setup: impl Fn(usize) -> Setup
             machine.handle(start, Event::CaughtUp { of });
         }
     }
+    // The members are the nodes that it knows, so that no question about them multiplies the states.
+    let is_member = |i: &usize| *i == me || matches!(knows[*i], Knows::Live | Knows::Joining);
+    let members = (0..knows.len()).filter(is_member);
+    let members = members.map(|i| (session(i), config(i).record.address, false)).collect();
+    machine.on_roster(&session(me), Some(RosterReport { members, age: Duration::ZERO }));
     while machine.poll().is_some() {}
     machine
 }

@@ -322,12 +322,16 @@ fn run_and_pause(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Re
         context: None,
     };
     let mut replies = Replies::default();
-    machine.handle(now, Event::Run { call: 1, spec, is_rerun: false });
+    let mut run = Some(Event::Run { call: 1, spec, is_rerun: false });
     machine.handle(
         now,
         Event::Command { call: 2, name: steady.clone(), run: None, command: RunCommand::Pause },
     );
     for _ in 0..300 {
+        // No datagram has come for a while. As a node does, the caller waits until the peers are heard again.
+        if let Some(run) = run.take_if(|_| machine.env.has_majority()) {
+            machine.handle(now, run);
+        }
         let mut answers = Vec::new();
         while let Some(action) = machine.poll() {
             match action {

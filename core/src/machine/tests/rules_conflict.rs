@@ -348,7 +348,7 @@ fn two_paused_copies_end_as_one() {
 /// each claim, without end (V6).
 #[test]
 fn a_released_run_is_not_claimed_while_another_run_lives() {
-    let (mut world, nodes) = World::cluster_of(9, 4, &setup());
+    let (mut world, nodes) = World::cluster_of(9, 4, &setup().without_majority());
     world.goal = 100_000;
     let (left, right) = nodes.split_at(2);
     world.split(left, right);
@@ -559,7 +559,7 @@ fn after_a_winners_death_the_task_resumes_from_the_losers_branch_if_that_is_the_
 #[test]
 fn copies_on_both_sides_of_a_dead_bridge_end_as_one_when_the_partition_heals() {
     for seed in 12..16 {
-        let (mut world, owner, others) = World::owned(seed, 3, &setup());
+        let (mut world, owner, others) = World::owned(seed, 3, &setup().without_majority());
         // The bridge either runs the task or only relays.
         let bridge = if seed % 2 == 0 { &owner } else { &others[0] };
         let ends: Vec<_> = world.living().into_iter().filter(|node| node != bridge).collect();

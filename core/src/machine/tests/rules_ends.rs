@@ -249,7 +249,7 @@ fn the_end_of_a_replaced_run_is_acknowledged_and_not_stored_as_that_of_the_winne
     let is_end = |(.., message): &&(_, _, _, Message)| matches!(message, Message::Ended { .. });
     let (_, from, to, mut message) = world.sent.iter().find(is_end).unwrap().clone();
     let Message::Ended { claim, spec, .. } = &mut message else { unreachable!() };
-    (claim.run.uuid, spec.run.uuid) = (Uuid::nil(), Uuid::nil());
+    (claim.run.uuid, spec.run.uuid) = (Uuid::max(), Uuid::max());
     let loser = claim.run;
     // The receiver knows the winner's end, but not its output.
     world.nodes.get_mut(&to).unwrap().machine.update(&name("a"), |task, _| {

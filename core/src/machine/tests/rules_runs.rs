@@ -173,7 +173,7 @@ fn a_call_waits_for_the_winning_run_no_longer_than_gossip_takes() {
 /// checkpoint is kept for the retention.
 #[test]
 fn of_two_runs_of_one_name_one_ends_superseded() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::default() }.without_majority();
     let (mut world, nodes) = World::cluster_of(2, 4, &setup);
     world.goal = 100_000;
     let (left, right) = nodes.split_at(2);
@@ -203,7 +203,7 @@ fn of_two_runs_of_one_name_one_ends_superseded() {
 /// A run that lost a conflict stays superseded, even if its last step finishes it.
 #[test]
 fn a_run_that_has_lost_and_returns_done_ends_nothing() {
-    let setup = Setup { timing: short(), ..Setup::default() };
+    let setup = Setup { timing: short(), ..Setup::default() }.without_majority();
     let (mut world, nodes) = World::cluster_of(2, 4, &setup);
     world.goal = 100_000;
     let (left, right) = nodes.split_at(2);
@@ -469,7 +469,7 @@ fn a_takeover_prefers_a_started_run_to_a_higher_released_one() {
 /// keeps its state, and continues with a higher run number.
 #[test]
 fn a_live_copy_outlives_a_dead_nodes_higher_run() {
-    let setup = Setup { known_dead: false, ..Setup::default() };
+    let setup = Setup { known_dead: false, ..Setup::default() }.without_majority();
     for (seed, partition_length) in (0..6).flat_map(|seed| [(seed, S), (seed, S * 12)]) {
         let (mut world, nodes) = World::cluster_of(seed, 4, &setup);
         world.goal = 100_000;

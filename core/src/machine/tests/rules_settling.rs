@@ -80,7 +80,7 @@ fn a_late_start_returns_the_holders_run() {
 /// If all answers are lost, two copies may start in the end, and Rule 21 stops one.
 #[test]
 fn lost_answers_delay_a_start_and_a_double_start_ends() {
-    let setup = Setup { kinds: vec![("count", 1)], ..Setup::default() };
+    let setup = Setup::default().without_majority();
     for seed in 0..5 {
         let (mut world, nodes) = World::cluster_of(seed, 3, &setup);
         world.goal = 100_000;
@@ -345,7 +345,7 @@ fn a_run_that_stepped_back_never_starts() {
 /// answered an earlier one.
 #[test]
 fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
-    let (mut world, nodes) = World::cluster(8, 2);
+    let (mut world, nodes) = World::cluster_of(8, 2, &Setup::default().without_majority());
     world.goal = 100_000;
     world.await_no_late_answers();
     world.blocked = Some(|_, _, m| matches!(m, Message::Answers { .. }));
@@ -458,7 +458,7 @@ fn a_claimant_asks_every_node_that_has_asked_it() {
 /// Rule 13: if a peer lives, `run` returns only once a peer has the spec. Otherwise the run could vanish with its node.
 #[test]
 fn run_does_not_return_before_a_peer_knows_the_spec() {
-    let (mut world, nodes) = World::cluster(9, 3);
+    let (mut world, nodes) = World::cluster_of(9, 3, &Setup::default().without_majority());
     world.goal = 100_000;
     world.await_no_late_answers();
     world.blocked = Some(|_, _, m| matches!(m, Message::Answers { .. }));

@@ -259,7 +259,7 @@ fn a_paused_task_stays_paused_when_only_its_owner_still_knows_the_command() {
 /// The node that hands the task over answers the callers that still wait for `run`.
 #[test]
 fn callers_are_answered_although_the_task_moves_on() {
-    let (mut world, nodes) = World::cluster(8, 3);
+    let (mut world, nodes) = World::cluster_of(8, 3, &Setup::default().without_majority());
     world.goal = 100_000;
     world.await_no_late_answers();
     world.blocked = Some(|_, _, m| matches!(m, Message::Answers { .. }));

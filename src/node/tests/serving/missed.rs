@@ -96,9 +96,9 @@ async fn enqueue_in(node: &Node, delay: Duration) {
     node.enqueue::<Room>("room", false, how).await.unwrap();
 }
 
-/// Two nodes that have each declared the other dead.
+/// Two nodes that have each declared the other dead, and both start runs.
 async fn partition() -> ([Node; 2], Plug) {
-    let node = |id, seed| Hotel::node(id, seed, None).task(Room).queue();
+    let node = |id, seed| Hotel::node(id, seed, None).task(Room).queue().require_majority(false);
     let (a, plug) = (ready(node("a", None)).await, Plug::default());
     let b = ready(node("b", Some(&a)).network(Arc::new(plug.clone()))).await;
     sleep(Duration::from_secs(1)).await;

@@ -107,6 +107,11 @@ impl Setup {
         Self { replicas: 1, ..Self::default() }
     }
 
+    /// For scenarios in which both sides of a split start runs, or a run starts without an answer.
+    pub(in super::super) fn without_majority(self) -> Self {
+        Self { requires_majority: false, ..self }
+    }
+
     /// So few names that a node keeps no end whole, and retires each at once (Rule 32).
     pub(in super::super) fn retiring(self) -> Self {
         Self { max_names: 19, ..self }
