@@ -8,14 +8,18 @@ use futures_util::{FutureExt, StreamExt, stream};
 use tokio::time::{Instant, timeout};
 
 use crate::node::Node;
+use crate::node::shared::FORWARDER;
 use crate::node::shared::command::Command;
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::error::{LeaveError, NodeClosed};
 use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
+use crate::registry::{Entry, TaskState};
 use crate::signal::{Signal, Signals};
 
 /// After its tasks have left, a drain waits this long for their casts to follow them.
 const CAST_FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
+/// A lone node that is told to drain first waits this long for its forwarders to end.
+const FORWARDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The event that starts a drain: any future, or the process's signals.
 ///
@@ -203,6 +207,23 @@ impl Node {
     /// After [`Node::leave`] the report is final, so take the exit code from it: a node that came
     /// late may have saved tasks that the first report lists as abandoned.
     pub async fn drain(&self) -> DrainReport {
+        let _ = timeout(FORWARDER_TIMEOUT, self.await_forwarders()).await;
         self.drain_on(std::future::ready(())).await
+    }
+
+    /// A forwarder learns only after a run's end that its signals were read. Stopped before, it would count as lost work.
+    async fn await_forwarders(&self) {
+        let board = &self.local().board;
+        for forwarder in board.registry.in_gossip(FORWARDER) {
+            let mut changes = board.registry.changes_of(&forwarder.name);
+            let is_awaited = || {
+                let view = board.view();
+                let runs = |it: Entry| it.state == TaskState::Running;
+                !view.draining
+                    && !view.peers.iter().any(|peer| peer.takes_part())
+                    && board.registry.get(&forwarder.name).is_some_and(runs)
+            };
+            while is_awaited() && changes.next().await.is_ok() {}
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! What handles ask of the control loop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -17,7 +17,7 @@ use crate::node::shared::command::{Command, Continuation};
 use crate::node::shared::drain::DrainReport;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::status::{KindStatus, RunningTask, Status};
-use crate::node::shared::{is_implicit, metrics};
+use crate::node::shared::{INBOX, is_implicit, metrics};
 use crate::node::wire::{Answer, Query, Wire};
 use crate::registry::{Entry, TaskState};
 use crate::rules::archive::Body;
@@ -396,7 +396,7 @@ impl Control {
     }
 
     fn own_claims_and_whereabouts(&self) -> (BTreeMap<Name, Claim>, Whereabouts) {
-        let linked = self
+        let linked: BTreeSet<_> = self
             .peers
             .staying(self.machine.members())
             .map(|session| session.node.clone())
@@ -417,11 +417,23 @@ impl Control {
         let unrunnable = self.machine.own_tasks().filter(|own| !own.is_runnable_elsewhere());
         let unrunnable = unrunnable.map(name).collect();
         let own = self.machine.own_tasks().map(|own| (name(own), own.claim().clone())).collect();
-        let in_store = self.machine.own_tasks().filter(|own| self.needs_no_replica(own.claim()));
-        let in_store = in_store.map(name).collect();
+        let needs_no_node = |own: &OwnTask<'_>| {
+            self.needs_no_replica(own.claim()) || self.is_spent_inbox(*own, linked.is_empty())
+        };
+        let in_store = self.machine.own_tasks().filter(needs_no_node).map(name).collect();
         let unsaved = self.machine.unsaved().cloned().collect();
         let failed = self.machine.failures_only_in_memory();
         (own, Whereabouts { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed })
+    }
+
+    /// Whether a task is an inbox from which no run will read. The last node reports a lost failure by its own name.
+    fn is_spent_inbox(&self, own: OwnTask<'_>, is_last_node: bool) -> bool {
+        let Claim { name, run, .. } = own.claim();
+        let spec = self.machine.spec_of(name, *run).filter(|it| it.kind.as_str() == INBOX);
+        let task = spec.and_then(|it| crate::msgpack::decode::<Name>(&it.args).ok());
+        task.and_then(|it| self.board.registry.get(&it)).is_some_and(|it| {
+            it.run.uuid == run.uuid && (it.is_final() || (is_last_node && it.state.is_ended()))
+        })
     }
 
     fn status(&self) -> Status {

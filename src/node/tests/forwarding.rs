@@ -275,3 +275,18 @@ async fn inbox_that_other_signals_fill_needs_the_operator_and_takes_the_awaited_
         a.close().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_node_loses_nothing_with_the_signals_of_an_ended_run() {
+    for site in Site::all() {
+        for plan in [Plan::One, Plan::Fail] {
+            let node = site.node("a", None).await;
+            let digest = node.get::<Digest>("t");
+            send(&node, 1, plan).await.unwrap();
+            if digest.output().await.is_err() {
+                digest.dismiss().await.unwrap();
+            }
+            assert_eq!(node.leave().await, Ok(()));
+        }
+    }
+}

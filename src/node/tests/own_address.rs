@@ -1,6 +1,6 @@
 //! Which address a node advertises on a host with several, and what it does if no peer reaches it there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -25,6 +25,8 @@ struct Host {
     vpn_peer: Option<IpAddr>,
     /// The addresses of the seeds' name.
     seeds: Arc<Mutex<Vec<SocketAddr>>>,
+    /// The addresses that it has dialled in vain. A starting node asks each seed once for its release.
+    dialled: Arc<Mutex<BTreeSet<SocketAddr>>>,
 }
 
 fn is_shared(address: SocketAddr) -> bool {
@@ -33,7 +35,7 @@ fn is_shared(address: SocketAddr) -> bool {
 
 impl Host {
     fn new(number: u8) -> Self {
-        Self { number, vpn_peer: None, seeds: Arc::default() }
+        Self { number, vpn_peer: None, seeds: Arc::default(), dialled: Arc::default() }
     }
 
     fn shared_ip(&self) -> IpAddr {
@@ -87,7 +89,11 @@ impl Network for Host {
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        assert!(is_shared(address), "{address} was dialled, although nothing answers there");
+        if !is_shared(address) {
+            let is_first = self.dialled.lock().insert(address);
+            assert!(is_first, "{address} was dialled again, although nothing answers there");
+            return Err(io::ErrorKind::HostUnreachable.into());
+        }
         MemoryNetwork::connect_from(self.shared_ip(), address)
     }
 
