@@ -23,7 +23,7 @@ impl Carried {
     }
 
     /// The same for a value that is a `part` of the `whole`. Forgets the fields of a struct that is
-    /// gone, as when an `Option` has become `None`: they do not belong to its successor.
+    /// gone, as after `skip_serializing_if`: they do not belong to its successor.
     pub(super) fn add_within(&mut self, whole: &Bytes, part: &[u8]) -> Bytes {
         if self.is_empty() {
             return whole.clone();

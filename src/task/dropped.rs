@@ -59,7 +59,7 @@ impl Loss {
                     _ => "",
                 };
                 format!(
-                    "this build would drop {fields}, because it cannot keep an unknown field inside a list, a map or an enum: run a build that knows {fields}{remove}; `resume` continues without that data"
+                    "this build would drop {fields}, because it cannot keep an unknown field inside a list, a map, an enum or an `Option`: run a build that knows {fields}{remove}; `resume` continues without that data"
                 )
             }
             Self::Values(values) => format!(

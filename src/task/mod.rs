@@ -195,8 +195,8 @@ pub trait Task: Send + Sync + 'static {
     /// # Unknown fields
     /// A build keeps the fields that it does not know, and writes them back with each state. So an
     /// added field outlasts a rollback, and [`Task::upgrade`] sees it. That works for fields that
-    /// are reached through structs alone, also with `Option`, `Box`, newtypes and `flatten`. A field
-    /// stays unchanged until its struct is gone, as when an `Option` becomes `None`.
+    /// are reached through structs alone, also with `Box`, newtypes and `flatten`. A field stays
+    /// unchanged in its place, even if a step assigns a new struct there.
     ///
     /// # Incompatible changes
     /// A task continues on a node whose build can read its state and arguments. If no such node is
@@ -206,7 +206,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// A build also refuses a state from which it would silently lose data:
     ///
-    /// - The state has an unknown field inside a list, a tuple, a map or an enum, unless it is `None`.
+    /// - The state has an unknown field inside a list, a tuple, a map, an enum or an `Option`,
+    ///   unless the field is `None`.
     /// - The state has an unknown field, and lacks a field that has a default, as after a rename.
     ///   Add `#[serde(alias = "old_name")]`. After a rollback, tasks that have saved the new name
     ///   wait for a build that knows it.
@@ -326,8 +327,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The default, `None`, means seven days, or without a [store](crate::NodeBuilder::store)
     /// [`Timing::retention`](crate::Timing::retention). A failed run then stays until it is retried,
-    /// replaced, cancelled or [dismissed](crate::Handle::dismiss). If you set a retention, failed
-    /// runs expire too. A store keeps an ended run for at least an hour.
+    /// replaced or [dismissed](crate::Handle::dismiss), or a cancel has run its undos. If you set a
+    /// retention, failed runs expire too. A store keeps an ended run for at least an hour.
     ///
     /// A node that lacks the kind learns its retention from its peers. A store learns it from the
     /// last node that has started with the kind. Without a store, nodes forget ended runs early if

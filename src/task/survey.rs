@@ -1,5 +1,5 @@
 //! Finds the fields of a state that this build does not know. Those that are reached through structs alone are
-//! [carried](super::carried). In a list, a map or an enum, nothing tells which value they belong to after a step.
+//! [carried](super::carried). In a list, a map, an enum or an `Option`, nothing tells which value they belong to after a step.
 //!
 //! The decoder says which keys it has skipped. It cannot see into serde's buffers (`flatten`, `tag`, `untagged`) or into
 //! the user's conversions. There, a key is unknown if it is not written again, and another value changes nothing.
@@ -109,7 +109,13 @@ impl Questions<'_> {
     }
 
     fn shape_of(&mut self, value: &[u8]) -> Shape {
-        self.with(value, TRUE).map_or(Shape::Other, |changed| (self.shape)(&changed))
+        match self.with(value, TRUE).map_or(Shape::Other, |changed| (self.shape)(&changed)) {
+            // A step replaces an `Option` whole, as the best bid, so the field would pass to another value.
+            Shape::Struct if self.with(value, NIL).is_none_or(|it| (self.again)(&it).is_some()) => {
+                Shape::Other
+            }
+            shape => shape,
+        }
     }
 
     fn is_unread(&mut self, value: &[u8]) -> Option<bool> {

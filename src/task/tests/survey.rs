@@ -104,10 +104,18 @@ enum Untagged<I> {
 fn fields_that_are_reached_through_structs_are_carried() {
     assert_carried::<Old, _>(NEW);
     assert_carried::<In<In<Old>>, _>(In { inner: In { inner: NEW } });
-    assert_carried::<Option<Box<Old>>, _>(Some(Box::new(NEW)));
-    assert_carried::<In<Option<Newtype<Old>>>, _>(In { inner: Some(Newtype(NEW)) });
+    assert_carried::<Box<Old>, _>(Box::new(NEW));
+    assert_carried::<In<Newtype<Old>>, _>(In { inner: Newtype(NEW) });
     assert_carried::<Flat<Old>, _>(Flat { id: 1, rest: NEW });
     assert_carried::<In<Flat<In<Old>>>, _>(In { inner: Flat { id: 1, rest: In { inner: NEW } } });
+}
+
+/// The next bidder would get the field of the last.
+#[test]
+fn fields_in_an_option_are_a_loss() {
+    assert_refused::<Option<Old>>(Some(NEW));
+    assert_refused::<In<Option<In<Old>>>>(In { inner: Some(In { inner: NEW }) });
+    assert_refused::<Flat<In<Option<Old>>>>(Flat { id: 1, rest: In { inner: Some(NEW) } });
 }
 
 /// The newer build's default may be another value.
@@ -208,7 +216,7 @@ fn a_renamed_field_that_is_skipped_while_empty_is_carried() {
 
 #[test]
 fn fields_go_with_their_struct_and_do_not_return() {
-    let mut carried = Survey::of::<In<Option<Old>>>(&bytes(&In { inner: NEW }), true).carried;
+    let mut carried = Survey::of::<In<Old>>(&bytes(&In { inner: NEW }), true).carried;
     let some = bytes(&In { inner: Some(Old { n: 2 }) });
     assert_ne!(carried.add_to(some.clone()), some);
     carried.add_to(bytes(&In { inner: None::<Old> }));
