@@ -14,6 +14,7 @@ use crate::claim::Phase;
 use crate::family;
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::lease::Epoch;
+use crate::record::NodeRecord;
 
 const KIND: &str = "handover.dismissed";
 
@@ -41,7 +42,8 @@ impl Failure<'_> {
     pub(crate) fn dismissal(self, by: SessionId, retention: Duration) -> Option<Tombstone> {
         let name = self.dismissal_name()?;
         Some(Tombstone {
-            pinned: family::parent_of(&name).is_some(),
+            // One that lasts anyway would keep its pin for ever, and push other records out.
+            pinned: family::parent_of(&name).is_some() && retention < NodeRecord::MAX_RETENTION,
             name,
             run: RunId { number: 1, ..self.run },
             kind: Kind::new(KIND).ok()?,

@@ -379,7 +379,7 @@ impl Task {
         });
         if env.now.at < forget_at || lower {
             self.expire_output(env);
-            return env.set_alarm(&self.name, forget_at.max(env.now.at + retention));
+            return env.set_alarm(&self.name, forget_at.max(env.now.at + retention.min(keep_for)));
         }
         self.drop_end(env);
         self.discard_run(env, run);

@@ -184,7 +184,8 @@ fn churn(setup: &Setup, rounds: usize, every: Duration) -> (World, Vec<SessionId
 #[ignore = "slow"]
 fn churn_of_names_and_nodes_leaves_nothing_in_memory() {
     let timing = short();
-    let setup = Setup { timing: timing.clone(), ..Setup::default() };
+    let kind_retention = Some(timing.retention);
+    let setup = Setup { timing: timing.clone(), kind_retention, ..Setup::default() };
     let every = S * 2;
     let (mut world, nodes) = churn(&setup, 800, every);
     let ended = |phase: &Phase| {

@@ -54,6 +54,8 @@ pub(in super::super) struct Setup {
     pub has_ledger: bool,
     pub max_ended_bytes: usize,
     pub kind_limit: Option<usize>,
+    /// The kinds' own retention, after which their failures expire too.
+    pub kind_retention: Option<Duration>,
     pub on_lost_state: OnLostState,
     pub timing: Timing,
     pub mode: Mode,
@@ -88,6 +90,7 @@ impl Default for Setup {
             has_ledger: false,
             max_ended_bytes: DEFAULT_BUDGET,
             kind_limit: None,
+            kind_retention: None,
             on_lost_state: OnLostState::Park,
             timing: Timing::default(),
             mode: Mode::Available,
@@ -134,7 +137,10 @@ impl Setup {
         let voters: Voters = self.voters.iter().map(|node| NodeId::new(node).unwrap()).collect();
         // No two live processes share an address.
         let port = xxhash_rust::xxh3::xxh3_64(me.to_string().as_bytes()) as u16;
+        let retention =
+            |(kind, _): &(_, _)| Some((Kind::new(*kind).unwrap(), self.kind_retention?));
         let record = NodeRecord {
+            retention: self.kinds.iter().filter_map(retention).collect(),
             location: self.location.clone(),
             revision: self.revision.to_owned(),
             since_ms: self.since_ms,
