@@ -615,6 +615,13 @@ impl Members {
         ticked
     }
 
+    /// Takes an operator's word that a peer is dead, instead of waiting for its silence. Returns whether that is news.
+    pub(crate) fn declare_lost(&mut self, now: Time, session: &SessionId) -> bool {
+        self.alone_since = self.alone_since.min(now.back(self.alone_timeout()));
+        let peer = self.peers.get_mut(session).filter(|peer| peer.gone.is_none());
+        peer.map(|peer| peer.gone = Some((Gone::Silent, now))).is_some()
+    }
+
     /// Pauses takeovers after a crash or silence if more than half of the known nodes, and at least three, fell silent
     /// within the failure timeout. The fault is then more likely this node's own (Rule 7).
     fn engage_brake(&mut self, now: Time) -> Option<Time> {

@@ -157,15 +157,14 @@ impl Roster {
         self.members.retain(|session, member| !evidence.has_stopped(session, member.address));
     }
 
-    /// Removes the unheard members that pass `is_lost`, on an operator's word. Returns whether there were any.
+    /// Removes the unheard members that pass `is_lost`, on an operator's word, and returns them.
     pub(crate) fn remove_lost(
         &mut self,
         evidence: Evidence<'_>,
         is_lost: impl Fn(&NodeId) -> bool,
-    ) -> bool {
-        let before = self.members.len();
-        self.members.retain(|session, _| evidence.hears(session) || !is_lost(&session.node));
-        self.members.len() < before
+    ) -> Vec<SessionId> {
+        let lost = self.members.extract_if(.., |it, _| !evidence.hears(it) && is_lost(&it.node));
+        lost.map(|(session, _)| session).collect()
     }
 
     /// Removes the unheard members that the seeds once listed, and have omitted for `alone_after`.

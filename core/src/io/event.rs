@@ -282,7 +282,7 @@ pub enum Event {
         /// The number of consecutive failed attempts, including those on other nodes.
         failures: u32,
     },
-    /// A task that serves calls asks whether it may end its run; answered by `Action::PermitEnd` (Rule 51).
+    /// A task that takes calls or signals asks whether it may end its run; answered by `Action::PermitEnd` (Rule 51).
     EndRequested {
         name: Name,
         epoch: Epoch,

@@ -118,7 +118,7 @@ impl Machine {
             Event::Rebalance(how) => self.env.on_rebalance(how),
             Event::Cordon(on) => self.on_cordon(on),
             Event::StopWaiting if self.awaits_cluster() => self.start_without_cluster(),
-            Event::StopWaiting if self.is_in_minority() => self.stop_counting(|_| true),
+            Event::StopWaiting if self.misses_majority() => self.stop_counting(|_| true),
             Event::StopWaiting => self.env.skip_awaited_nodes(),
             Event::NodeLost(node) => self.stop_counting(|it| *it == node),
             Event::SeedsListed(listed) => self.on_seeds_listed(&listed),

@@ -13,7 +13,7 @@ use super::local::Local;
 use super::{Env, Machine};
 use crate::compat::Feature;
 use crate::ids::{Kind, NodeId, SessionId};
-use crate::io::{Action, CallError, Cause, Notice};
+use crate::io::{Action, CallError, Cause, Gone, Notice};
 use crate::members::Peer;
 use crate::message::Message;
 use crate::mode::Mode;
@@ -110,6 +110,12 @@ impl Machine {
         self.env.majority.has_warned
     }
 
+    /// Whether this node hears no majority at this moment, and some of its tasks need one.
+    pub(crate) fn misses_majority(&self) -> bool {
+        matches!(self.env.majority.standing, Standing::Minority { .. })
+            && self.env.has_use_for_majority()
+    }
+
     /// Whether this node is a majority without any peer, or needs none.
     pub fn decides_alone(&self) -> bool {
         !self.env.needs_majority(self.env.config.mode)
@@ -153,12 +159,16 @@ impl Machine {
 
     /// Stops counting the unheard members that pass `is_lost`, on an operator's assurance that they run nothing.
     pub(crate) fn stop_counting(&mut self, is_lost: impl Fn(&NodeId) -> bool) {
-        let removed =
-            self.env.edit_roster(|roster, evidence| roster.remove_lost(evidence, is_lost));
-        if removed == Some(true) && !self.env.has_majority() {
-            let text = "this node stops waiting for members that it does not hear, as an operator \
-                        has ordered: if they are running, confirmed work can be lost";
-            self.env.notify(Notice::Warning(text.to_owned()));
+        let lost = self.env.edit_roster(|roster, evidence| roster.remove_lost(evidence, is_lost));
+        let Some(lost) = lost.filter(|it| !it.is_empty() && self.misses_majority()) else { return };
+        let text = "this node stops waiting for members that it does not hear, as an operator has \
+                    ordered: if they are running, confirmed work can be lost";
+        self.env.notify(Notice::Warning(text.to_owned()));
+        // Otherwise their tasks, and the answers that wait for them as replicas, would wait for `alone_after`.
+        for session in lost {
+            if self.env.members.declare_lost(self.env.now.at, &session) {
+                self.on_gone(&session, Gone::Silent);
+            }
         }
     }
 
@@ -243,6 +253,10 @@ fn is_newer(age: Duration, own: Option<Duration>, margin: Duration) -> bool {
 impl Env {
     pub(crate) const fn needs_majority(&self, mode: Mode) -> bool {
         self.config.requires_majority && matches!(mode, Mode::Available | Mode::Lonely)
+    }
+
+    fn has_use_for_majority(&self) -> bool {
+        self.config.modes().into_iter().any(|mode| self.needs_majority(mode))
     }
 
     pub(crate) fn has_majority(&self) -> bool {
@@ -362,7 +376,7 @@ impl Env {
             }
             _ => false,
         };
-        let warns = is_lasting && self.config.modes().into_iter().any(|it| self.needs_majority(it));
+        let warns = is_lasting && self.has_use_for_majority();
         if !std::mem::replace(&mut self.majority.has_warned, warns) && warns {
             self.notify(Notice::Warning(self.minority().to_string()));
         }

@@ -487,7 +487,7 @@ impl NodeBuilder {
     /// Without a majority, the node starts no new run, and confirms no saved answer, event, signal,
     /// enqueue or command. Such calls wait for their time limit, and then fail with an error named
     /// `NoMajority`. Inside a step they wait without limit, and use up no attempt. Running tasks
-    /// continue, but one that serves calls cannot finish.
+    /// continue, but one that takes calls or signals cannot finish.
     ///
     /// The members are the nodes with kinds. A node stops counting when it announces its drain, is
     /// [known to be killed](Self::known_dead), or is declared dead by a majority. Half of the members

@@ -106,6 +106,40 @@ impl Flow for Caller {
     }
 }
 
+/// Waits five seconds for an approval, and then takes so many steps of a second.
+struct Approval;
+
+impl Flow for Approval {
+    const KIND: &'static str = "approval";
+    type Args = u32;
+    type Output = bool;
+
+    async fn run(&self, f: &mut FlowCx, steps: &u32) -> Result<bool> {
+        let answer = f.signal("approval", APPROVED).within(5 * SECOND).or_none().await?;
+        for step in 0..*steps {
+            f.sleep(step.to_string(), SECOND).await?;
+        }
+        Ok(answer.is_some())
+    }
+}
+
+/// Looks for an approval in each of so many steps of a second, and counts the approvals.
+struct Poller;
+
+impl Task for Poller {
+    const KIND: &'static str = "poller";
+    type Args = u32;
+    type State = (u32, u32);
+    type Output = u32;
+
+    async fn step(&self, cx: &mut Cx, steps: &u32, state: &mut (u32, u32)) -> Result<Step<u32>> {
+        let is_approved = cx.try_signal(APPROVED).await?.is_some();
+        sleep(SECOND).await;
+        *state = (state.0 + 1, state.1 + u32::from(is_approved));
+        Ok(if state.0 < *steps { Step::More } else { Step::Done(state.1) })
+    }
+}
+
 #[derive(Default)]
 struct Cluster {
     nodes: Vec<(Node, Plug)>,
@@ -128,6 +162,8 @@ impl Cluster {
                 .actor(Account)
                 .task(Till)
                 .task(Careful)
+                .task(Approval)
+                .task(Poller)
                 .task(Caller(cluster.calls.clone()));
             cluster.nodes.push((ready(change(node)).await, plug));
         }
@@ -267,6 +303,25 @@ async fn an_isolated_copy_does_not_end_a_run_that_the_majority_serves() {
     }
 }
 
+/// The isolated copies would time out, before or after the split is noticed, and then end or get ahead.
+#[tokio::test(start_paused = true)]
+async fn an_isolated_copy_does_not_discard_a_signal_that_the_majority_has_accepted() {
+    for (delay, steps) in [(Duration::ZERO, 0), (3 * SECOND, 0), (3 * SECOND, 40)] {
+        let cluster = Cluster::of("abc").await;
+        let poller = cluster.run_at::<Poller>("a", "poller", 14 + steps).await;
+        let flow = cluster.run_at::<Approval>("a", "flow", steps).await;
+        sleep(delay).await;
+        cluster.set_cut("a", true);
+        let b = cluster.node("b");
+        b.get::<Approval>("flow").signal(APPROVED, true).await.unwrap();
+        b.get::<Poller>("poller").signal(APPROVED, true).await.unwrap();
+        sleep(TAKEOVER).await;
+        cluster.set_cut("a", false);
+        let outputs = timeout(2 * SOON, async { (flow.output().await, poller.output().await) });
+        assert_eq!(outputs.await.unwrap(), (Ok(true), Ok(1)), "{delay:?}, {steps}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_actor_that_is_closed_as_a_split_begins_keeps_the_deposits_of_the_majority() {
     let cluster = Cluster::of("abc").await;
@@ -346,6 +401,22 @@ async fn the_survivor_of_most_hosts_continues_on_an_operators_word() {
             c.order(id, NodeOrder::StopWaiting).await.unwrap();
         }
         assert!(confirms(c).await, "{named:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_an_operators_word_no_call_waits_until_the_survivor_has_been_alone_for_long() {
+    let mut timing = timing();
+    timing.alone_after = 120 * SECOND;
+    for owner in ["a", "c"] {
+        let cluster = Cluster::with("abc", |node| node.replicas(2).timing(timing.clone())).await;
+        cluster.run_at::<Till>(owner, "till", ()).await;
+        let c = cluster.node("c");
+        assert_eq!(till(c, 1).await.unwrap(), 1);
+        ["a", "b"].into_iter().for_each(|id| cluster.set_cut(id, true));
+        until("the loss is noticed", || !c.local().board.has_majority()).await;
+        c.order("c", NodeOrder::StopWaiting).await.unwrap();
+        assert_eq!(c.get::<Till>("till").ask::<_, u64>(10_u64).await.unwrap(), 11, "{owner}");
     }
 }
 

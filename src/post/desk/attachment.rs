@@ -149,7 +149,8 @@ pub(crate) fn reduce(mut header: Header, mut state: Bytes) -> Option<Reduced> {
 
 /// Compares two branches of a run by the saved answers and events that the other branch lacks.
 ///
-/// The branch from the side of the majority wins if it may have released some. `had_majority` says whether that is `a`.
+/// The branch from the side of the majority wins if it may have released some, or has read a signal that the other has not.
+/// `had_majority` says whether that is `a`.
 /// Otherwise a branch wins if it alone is known to have. If neither is, the later owner wins if it may have: an earlier
 /// owner that has stalled gets no acknowledgement any more.
 pub(crate) fn by_promises(
@@ -166,8 +167,10 @@ pub(crate) fn by_promises(
     let rank = |(header, attachment): (&Header, &Attachment), other: &Header, is_majority: bool| {
         let Contents { promised, confirmed, .. } = attachment.contents().unwrap_or_default();
         let is_later = header.position.epoch > other.position.epoch;
+        let has_read = |of: &Header, id| of.signals.as_ref().is_some_and(|it| it.read.contains(id));
+        let last_read = header.signals.as_ref().and_then(|it| it.read.last());
         (
-            promised > fork && is_majority,
+            is_majority && (promised > fork || last_read.is_some_and(|id| !has_read(other, id))),
             confirmed > fork,
             promised > fork && is_later && confirmed <= fork,
         )

@@ -119,10 +119,11 @@ impl TaskLoop {
         }
     }
 
-    /// Asks whether a task that serves calls may end its run, which replaces all other copies (Rule 51).
+    /// Asks whether a task that takes calls or signals may end its run, which replaces all other copies (Rule 51).
     pub(super) async fn may_end(&mut self) -> bool {
         let shared = std::sync::Arc::clone(self.cx.shared());
         let serves = self.settings.actor.is_some()
+            || shared.reader.get().is_some()
             || shared.inbox.was_read()
             || shared.inbox.desk().is_used();
         // The library's own tasks merge their copies.

@@ -76,8 +76,8 @@ impl Task {
         true
     }
 
-    /// A task that serves calls has finished its last step. An end replaces every other copy of the run, with the
-    /// answers that it has given. So the end waits for a majority, and for a peer's answer, since a split is noticed late.
+    /// A task that takes calls or signals has finished its last step. An end replaces every other copy of the run, with
+    /// what that has accepted. So the end waits for a majority, and for a peer's answer, since a split is noticed late.
     pub(crate) fn on_end_requested(&mut self, env: &mut Env, epoch: Epoch) {
         if let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) {
             local.confirmations.end = EndRequest::Unanswered(env.now.at);

@@ -69,6 +69,7 @@ fn a_minority_stays_one_after_it_has_forgotten_the_others_until_their_successors
     assert_eq!(starters(&mut world, &nodes), [1, 2]);
     let disks: Vec<Disk> = nodes[1..].iter().map(|node| world.disk_of(node)).collect();
     nodes[1..].iter().for_each(|node| world.crash(node));
+    world.heal();
     for (node, disk) in nodes[1..].iter().zip(disks) {
         world.boot(node.node.as_str(), setup.clone(), disk);
     }

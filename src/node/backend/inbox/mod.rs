@@ -210,6 +210,10 @@ impl Inboxes for Board {
         {
             return Err("its inbox may still be only on a data directory".to_owned());
         }
+        // Otherwise a wait would time out, although the other side has accepted its signal (Rule 51).
+        if !self.has_majority() {
+            return Err("its node hears no majority, which may have accepted signals".to_owned());
+        }
         let mut all = Vec::new();
         loop {
             let request = InboxRequest::Fetch(filter.clone());
