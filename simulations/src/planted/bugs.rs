@@ -59,6 +59,8 @@ const ACCOUNTS: &str = "
 alone_after_ms = 10000
 [tasks]
 count = 0
+steps = [1, 1]
+arrive_s = 2
 [accounts]
 count = 6
 [[fault]]
