@@ -212,6 +212,9 @@ fn cases() -> Vec<Case> {
     let half_healed = with(HALF_HEALED).replace("nodes = 3", "nodes = 4");
     let at_once = with("").replace("arrive_s = 2", "arrive_s = 1\ncallers = 2");
     let long = with(DRAIN).replace("[150, 250]", "[5, 5]\nstep_ms = 9000");
+    let noticed_late = format!("{BASE}{ACCOUNTS}")
+        .replace("silence_floor_ms = 5000", "silence_floor_ms = 10000")
+        .replace("lasts = 30", "lasts = 8\nevery = 16");
     let quorum = |text: &str| {
         let mode = "mode = 'quorum'\nvoters = 3\n[timing]";
         text.replace("[timing]\nsilence_floor_ms = 5000", mode)
@@ -254,7 +257,7 @@ fn cases() -> Vec<Case> {
         (Bug::LockTokenRises, Invariant::N2, 3, with(STALLED_HOLDER)),
         (Bug::LockTokenRises, Invariant::N3, 3, with(STALLED_HOLDER)),
         (Bug::MinorityConfirms, Invariant::M1, 3, format!("{BASE}{ACCOUNTS}")),
-        (Bug::StartUnanswered, Invariant::M2, 3, format!("{BASE}{ACCOUNTS}")),
+        (Bug::StartUnanswered, Invariant::M2, 3, noticed_late),
         (Bug::FirstArguments, Invariant::D2, 3, TWO_BUILDS.to_owned()),
         (Bug::BranchDropped, Invariant::D3, 3, TWO_BUILDS.to_owned()),
         (Bug::NeverSpread, Invariant::D4, 3, one_build.clone()),
