@@ -232,10 +232,13 @@ impl Machine {
     }
 
     fn on_message(&mut self, from: &SessionId, message: Message) {
-        self.env.note_response(from);
         // A message counts as a sign of life, or two nodes that deem each other silent would raise epochs forever.
-        if self.env.members.on_frame(self.env.now.at, from) {
-            self.on_peer_back(from);
+        // But a node whose datagrams are lost asks for rosters all the time, which must not keep its tasks there.
+        if !matches!(message, Message::AskRoster { .. }) {
+            self.env.note_response(from);
+            if self.env.members.on_frame(self.env.now.at, from) {
+                self.on_peer_back(from);
+            }
         }
         match message {
             Message::Relay { from: writer, to, message } => {

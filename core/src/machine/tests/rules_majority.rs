@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::world::{Disk, Setup, World};
 use crate::ids::SessionId;
-use crate::io::CallError;
+use crate::io::{CallError, Event};
+use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -35,6 +36,21 @@ fn a_minority_of_two_starts_no_run_even_before_it_has_noticed() {
     world.run_for(S * 8);
     assert_eq!(world.running("order").len(), 1);
     assert_eq!(starters(&mut world, &nodes), [0, 1, 2, 3, 4]);
+}
+
+/// As when a firewall drops only its datagrams.
+#[test]
+fn a_node_that_only_asks_for_rosters_loses_its_tasks() {
+    let (mut world, owner, others) = World::owned(3, 3, &Setup::default());
+    world.isolate(&owner);
+    for _ in 0..15 {
+        for peer in &others {
+            let message = Message::AskRoster { age: Some(S) };
+            world.give(peer, Event::Message { from: owner.clone(), message });
+        }
+        world.run_for(S);
+    }
+    assert!(world.running("a").iter().any(|it| others.contains(it)));
 }
 
 #[test]
