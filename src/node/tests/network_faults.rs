@@ -116,9 +116,7 @@ async fn of_new_nodes_without_udp_only_one_gets_ready() {
 async fn a_protocol_that_is_blocked_later_is_named() {
     let (a, plug) = (start("a", None).await, Plug::default());
     let b = ready(behind("b", a.address().into(), &plug)).await;
-    for (udp, tcp, expected) in
-        [(true, false, "no_majority udp_blocked"), (false, true, "unlinked")]
-    {
+    for (udp, tcp, expected) in [(true, false, "udp_blocked"), (false, true, "unlinked")] {
         plug.set_cut(udp);
         plug.has_no_streams.send_replace(tcp);
         sleep(LONG).await;
