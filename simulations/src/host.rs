@@ -143,6 +143,7 @@ pub(crate) struct Site {
     pub(crate) voters: Vec<String>,
     pub(crate) replicas: usize,
     known_dead: bool,
+    require_majority: bool,
     drain_budget: Duration,
     may_abandon: bool,
     strict_rollouts: bool,
@@ -212,6 +213,7 @@ impl Site {
             voters: scenario.names().into_iter().take(scenario.voters).collect(),
             replicas: scenario.replicas,
             known_dead: scenario.known_dead,
+            require_majority: scenario.require_majority,
             drain_budget: Duration::from_secs(scenario.drain_budget_s),
             may_abandon: scenario.may_abandon,
             strict_rollouts: scenario.strict_rollouts,
@@ -410,6 +412,7 @@ async fn start(site: &Arc<Site>, life: &Life, address: Ipv4Addr) -> Result<Node,
         .replicas(site.replicas)
         .zone(site.layout.zone_of(&life.host))
         .known_dead(site.known_dead)
+        .require_majority(site.require_majority)
         .drain_budget(site.drain_budget)
         .last_resort({
             let (site, life) = (site.clone(), life.clone());

@@ -60,8 +60,11 @@ pub(crate) struct Scenario {
     #[serde(default = "default_replicas")]
     pub(crate) replicas: usize,
     /// Whether who refuses connections counts as dead at once (`NodeBuilder::known_dead`).
-    #[serde(default = "default_known_dead")]
+    #[serde(default = "on")]
     pub(crate) known_dead: bool,
+    /// As `NodeBuilder::require_majority`.
+    #[serde(default = "on")]
+    pub(crate) require_majority: bool,
     /// `NodeBuilder::drain_budget`, in seconds.
     #[serde(default = "default_drain_budget_s")]
     pub(crate) drain_budget_s: u64,
@@ -122,7 +125,7 @@ const fn default_drain_budget_s() -> u64 {
     25
 }
 
-const fn default_known_dead() -> bool {
+const fn on() -> bool {
     true
 }
 
