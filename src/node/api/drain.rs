@@ -18,7 +18,7 @@ use crate::signal::{Signal, Signals};
 
 /// After its tasks have left, a drain waits this long for their casts to follow them.
 const CAST_FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
-/// A lone node that is told to drain first waits this long for its forwarders to end.
+/// On a lone node, `Node::drain` first waits this long for the forwarders to end.
 const FORWARDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The event that starts a drain: any future, or the process's signals.
