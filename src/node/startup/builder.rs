@@ -192,7 +192,7 @@ impl NodeBuilder {
     }
 
     /// Sets a directory that belongs to this node alone and is kept across restarts. Default: none,
-    /// except for a [lone node](Node::from_env#defaults) of `from_env`.
+    /// except for a lone node of [`Node::from_env`].
     ///
     /// The directory remembers its node's id, and refuses another [`node_id`](Self::node_id). Never
     /// start a second node on a copy of it: that node would replace the first.
