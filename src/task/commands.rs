@@ -28,6 +28,8 @@ pub(crate) struct LoopCommands {
     pub(crate) halt: Option<Halt>,
     /// The stop does not wait for a protected step.
     pub(crate) is_urgent: bool,
+    /// The stop is a cancel, and the run has not begun its undos.
+    pub(crate) is_cancelled: bool,
     /// How often a commit at the next boundary has been ordered.
     pub(crate) commits: u64,
     /// The newest commit that as many replicas hold as can be asked for.
@@ -51,6 +53,7 @@ impl LoopCommands {
             lease,
             halt: None,
             is_urgent: false,
+            is_cancelled: false,
             commits: 0,
             acknowledged: None,
             is_unconfirmed: false,

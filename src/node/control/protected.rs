@@ -30,7 +30,7 @@ impl Control {
     pub(super) fn stop_task(&mut self, name: &Name, how: Stop) {
         if !self.machine.stop_waits_for_step(name) {
             if self.machine.own_task(name).is_some_and(OwnTask::is_cancelled) {
-                self.runner.end_processes_soon(name);
+                self.runner.note_cancel(name);
             }
             return self.runner.stop(name, how);
         }

@@ -98,12 +98,14 @@ struct Shop {
     is_fixed: bool,
     max_running: u32,
     revision: &'static str,
+    stop_grace: Duration,
 }
 
 impl Shop {
     fn new() -> Self {
         let store = MemoryStore::with_clock(Arc::new(TokioClock));
-        Self { store, steps: Steps::default(), is_fixed: false, max_running: 100, revision: "r1" }
+        let (steps, stop_grace) = (Steps::default(), timing().stop_grace);
+        Self { store, steps, is_fixed: false, max_running: 100, revision: "r1", stop_grace }
     }
 
     async fn node(&self, id: &str, seed: Option<&Node>) -> Node {
@@ -113,7 +115,9 @@ impl Shop {
     async fn node_with(&self, id: &str, seed: Option<&Node>, store: impl Store) -> Node {
         let task = Planned { steps: self.steps.clone(), is_fixed: self.is_fixed };
         let node = builder(id, seeds_of(seed), Arc::default()).max_running(self.max_running);
-        ready(node.revision(self.revision).store(store).task(task)).await
+        let mut timing = timing();
+        timing.stop_grace = self.stop_grace;
+        ready(node.timing(timing).revision(self.revision).store(store).task(task)).await
     }
 
     async fn pair(&self) -> (Node, Node) {

@@ -44,15 +44,12 @@ impl Runner {
         false
     }
 
-    /// Shortens the grace of a cancelled step that has a child process, which would otherwise work on. A step that waits
-    /// in `Cx::leaving` ends its child by itself. Call it before [`Runner::stop`], which ends that wait.
-    pub(crate) fn end_processes_soon(&self, name: &Name) {
-        let is_due = self.tasks.get(name).map(|entry| &entry.shared).is_some_and(|shared| {
-            !shared.processes.is_empty()
-                && !shared.is_undoing()
-                && !shared.account.lock().awaits_leaving()
-        });
-        if is_due {
+    /// Tells a loop that its stop is a cancel. Call it before [`Runner::stop`], which ends a wait in `Cx::leaving`.
+    pub(crate) fn note_cancel(&self, name: &Name) {
+        let Some(entry) = self.tasks.get(name).filter(|it| !it.shared.is_undoing()) else { return };
+        entry.commands.send_modify(|commands| commands.is_cancelled = true);
+        // A child process would work on for the whole grace. A step that waits in `Cx::leaving` ends its child by itself.
+        if !entry.shared.processes.is_empty() && !entry.shared.account.lock().awaits_leaving() {
             self.halt(name, Stop::AtStepEnd { grace: PROCESS_GRACE }, true);
         }
     }

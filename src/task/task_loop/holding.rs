@@ -233,7 +233,8 @@ impl TaskLoop {
         self.wires.commands.borrow().token != self.cx.turn().token
     }
 
-    /// Has the store accept the end of the run. False if it has refused, or the time to stop is over first.
+    /// Has the store accept the end of the run. False if it has refused, if the time to stop is over first, or if a
+    /// cancel overtakes a failure.
     pub(super) async fn store_end(&mut self, outcome: &Outcome) -> bool {
         let Some(hold) = self.wires.hold.clone() else { return true };
         self.began_anew.inspect(|began| hold.client().note_end(&self.spec.kind, *began));
@@ -260,8 +261,12 @@ impl TaskLoop {
         let ending = Ending { progress: self.cx.reported(), record };
         let retention = self.retention_of(outcome);
         self.show(Some(Held::Store));
+        let is_failure = matches!(outcome, Outcome::Failed(_));
+        let mut commands_rx = self.wires.commands.clone();
         tokio::select! {
             biased;
+            // After an outage the row may lack the cancel. It would keep the failure, and a retry would continue the run.
+            Ok(_) = commands_rx.wait_for(|it| it.is_cancelled), if is_failure => false,
             is_stored = hold.end(end, last, ending, retention) => is_stored,
             () = overdue(&mut self.wires) => false,
         }

@@ -169,6 +169,33 @@ async fn a_copy_that_was_paused_during_an_outage_learns_that_its_run_has_failed(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cancel_during_an_outage_outlasts_a_failure() {
+    // The step fails at 4 s. The cancel comes before or after that, from the owner or from its peer.
+    let cases = [(3, false, true), (5, false, true), (5, true, true), (3, true, false)];
+    for case @ (cancel_at_s, is_from_peer, is_owner_cut_off) in cases {
+        let shop = Shop { stop_grace: SECOND * 10, ..Shop::new() };
+        let [(a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+        b.cordon().await.unwrap();
+        let plan = Plan { work_s: 4, fails: Some(Failure::Fatal), ..Plan::default() };
+        let task = a.run::<Planned>("failing", plan).await.unwrap();
+        sleep(SECOND).await;
+        of_a.set_broken(is_owner_cut_off);
+        of_b.set_broken(true);
+        sleep(SECOND * (cancel_at_s - 1)).await;
+        if is_from_peer { &b } else { &a }.task("failing").cancel().await.unwrap();
+        sleep(SECOND * (5 - cancel_at_s)).await;
+        of_a.set_broken(false);
+        sleep(SECOND * 5).await;
+        of_b.set_broken(false);
+        sleep(SECOND * 5).await;
+        assert_eq!(shop.status("failing").await, Some(Status::Cancelled), "{case:?}");
+        assert_eq!(task.state(), Some(TaskState::Cancelled), "{case:?}");
+        let retried = b.bulk(BulkCommand::Retry, &TaskQuery::default()).await.unwrap();
+        assert_eq!(retried.changed, 0, "{case:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_later_command_wins_between_the_row_and_an_outage() {
     for is_row_later in [true, false] {
         let shop = Shop::new();
