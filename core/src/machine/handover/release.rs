@@ -13,7 +13,7 @@ use crate::machine::activity::Activity;
 use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::conflict::PendingBranch;
 use crate::machine::local::{Local, Purpose};
-use crate::machine::phases::{PhaseSubset, StoppedPhase};
+use crate::machine::phases::{FinalPhase, PhaseSubset, StoppedPhase};
 use crate::machine::task::Task;
 use crate::time::Time;
 
@@ -24,6 +24,9 @@ impl Task {
     /// Releases a task that has stopped or has not started yet. Its last commit first goes to a replica, if there is
     /// one, for as long as the drain allows.
     pub(crate) fn replicate_and_release(&mut self, env: &mut Env) {
+        if self.abandon_unanswered_start(env) {
+            return;
+        }
         // A fenced node cannot reach a replica, and its time to stop is running out.
         if self.local.as_deref().is_some_and(|local| env.is_mode_fenced(local)) {
             return self.release(env);
@@ -67,6 +70,23 @@ impl Task {
             return;
         }
         self.deliver_checkpoint(env, latest);
+    }
+
+    /// Ends a new run that no majority has answered, if this node is cut off. The majority may start another run of the
+    /// name, and a released claim could replace that one later (Rule 51). Returns whether it did.
+    fn abandon_unanswered_start(&mut self, env: &mut Env) -> bool {
+        let Some(local) = self.local.as_deref_mut() else { return false };
+        let is_due = matches!(&local.activity, Activity::Settling(it) if env.delays_start(local, it))
+            && !local.prior.checkpointed
+            && (env.is_mode_fenced(local) || !env.has_majority());
+        if is_due {
+            let (spec, callers) = (local.spec.clone(), std::mem::take(&mut local.callers));
+            self.close_claim(env, FinalPhase::SUPERSEDED);
+            if !callers.is_empty() {
+                self.place(env, spec, callers);
+            }
+        }
+        is_due
     }
 
     /// Whether a peer that stays has the last commit. If all nodes with disks drain together, every replica needs it,

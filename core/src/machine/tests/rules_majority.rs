@@ -6,6 +6,7 @@ use super::world::{Disk, Setup, World};
 use crate::ids::SessionId;
 use crate::io::{CallError, Event};
 use crate::message::Message;
+use crate::mode::Mode;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -36,6 +37,32 @@ fn a_minority_of_two_starts_no_run_even_before_it_has_noticed() {
     world.run_for(S * 8);
     assert_eq!(world.running("order").len(), 1);
     assert_eq!(starters(&mut world, &nodes), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn an_unanswered_start_of_a_fenced_node_never_replaces_the_run_of_the_majority() {
+    let setup = Setup { mode: Mode::Lonely, ..Setup::default() };
+    for owner in [1, 2] {
+        let (mut world, nodes) = World::cluster_of(1, 3, &setup);
+        world.isolate(&nodes[0]);
+        let unanswered = world.start(&nodes[0], "account");
+        world.run_for(S * 15);
+        let call = world.start(&nodes[owner], "account");
+        world.run_for(S * 5);
+        let run = world.nodes[&nodes[owner]].replies[&call].clone().unwrap();
+        world.heal();
+        world.run_for(S * 10);
+        // The majority's run is released too, so a taker could choose between both.
+        world.isolate(&world.running("account")[0]);
+        world.run_for(S * 8);
+        world.heal();
+        world.run_for(S * 10);
+        let call = world.start(&nodes[0], "account");
+        world.run_for(S * 5);
+        let replies = &world.nodes[&nodes[0]].replies;
+        assert_eq!(replies[&call], Ok(run));
+        assert!(replies[&unanswered].as_ref().ok().is_none_or(|it| *it == run), "{replies:?}");
+    }
 }
 
 /// As when a firewall drops only its datagrams.
