@@ -10,9 +10,11 @@ use crate::time::Time;
 
 /// The heartbeats between two *reviews*, which refetch the node's unclaimed runs in case gossip has dropped one.
 const REVIEW_BEATS: u32 = 60;
-/// The heartbeats until an extra refetch, after a task has lost to another claim, or a poll or write has failed. The
-/// winning claim's task may have fallen asleep since, and its node then never claims the row. A failed request may
-/// still reach the store, and assign runs that this node never learns of.
+/// The heartbeats until an extra refetch, which follows each of these:
+///
+/// - A task has lost to another claim. The winner may have fallen asleep since, and its node then never claims the row.
+/// - A poll or write has failed. It may still reach the store, and assign runs that this node never learns of.
+/// - A link has come back. Without it, outdated gossip may have shown an assigned run as taken.
 const EXTRA_REVIEW_BEATS: u32 = 4;
 /// The heartbeats between two checks of whether nodes without a link to this node have taken its tasks.
 const GRANT_CHECK_BEATS: u32 = 10;
@@ -23,7 +25,7 @@ pub(super) struct Beats {
     /// When the last answered heartbeat was sent (boot clock), and the store's generation in its answer.
     last_beat: Option<(Time, u64)>,
     review_countdown: u32,
-    /// For each recent failed write or lost task, the heartbeats until this node refetches its unclaimed runs.
+    /// For each recent failed write, lost task or restored link, the heartbeats until this node refetches its unclaimed runs.
     extra_countdowns: Vec<u32>,
     /// A poll has failed, and may still reach the store.
     may_have_late_poll: bool,
@@ -120,7 +122,8 @@ impl Beats {
         let is_due = self.review_countdown == 0 || self.extra_countdowns.contains(&0);
         self.extra_countdowns.retain(|beats| *beats > 0);
         let failed_at = cluster.write_failed_at;
-        if replace(&mut self.write_failed_at, failed_at) != failed_at || cluster.has_lost_task {
+        let has_write_failed = replace(&mut self.write_failed_at, failed_at) != failed_at;
+        if has_write_failed || cluster.has_lost_task || !cluster.relinked.is_empty() {
             self.extra_countdowns.push(EXTRA_REVIEW_BEATS);
         }
         is_due

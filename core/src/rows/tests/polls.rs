@@ -141,6 +141,18 @@ fn each_lost_task_or_failed_write_gets_an_extra_review() {
     assert_eq!(reviews.collect::<Vec<_>>(), [15, 17, 60]);
 }
 
+/// While a node is cut off, its gossip may show a run as released that has since fallen asleep on another node. The
+/// placement of that run ends as taken, and no node starts it.
+#[test]
+fn a_link_that_comes_back_gets_an_extra_review() {
+    let (mut node, peer) = (Node::new(), SessionId::new(NodeId::new("b").unwrap(), RUN));
+    let reviews = (0..70).filter(|second| {
+        node.cluster.relinked = (*second == 10).then(|| peer.clone()).into_iter().collect();
+        node.beat(*second).0.again
+    });
+    assert_eq!(reviews.collect::<Vec<_>>(), [15, 60]);
+}
+
 #[test]
 fn grants_are_checked_after_a_missed_beat_and_after_a_failover() {
     let mut node = Node::new();
