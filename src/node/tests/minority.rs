@@ -252,6 +252,21 @@ async fn an_isolated_node_fails_each_kind_of_call_and_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_isolated_node_confirms_no_deletion_of_an_actor() {
+    let cluster = Cluster::of("abc").await;
+    let (a, b) = (cluster.node("a"), cluster.node("b"));
+    deposit(a, "old", 1).await.unwrap();
+    cluster.set_cut("a", true);
+    sleep(TAKEOVER).await;
+    deposit(b, "new", 1).await.unwrap();
+
+    for account in ["new", "old"] {
+        let deleted = a.actor::<Account>(account).delete().await;
+        assert!(matches!(deleted, Err(MailError::NoMajority { .. })), "{account}: {deleted:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_run_is_not_started_on_both_sides_before_a_split_is_noticed() {
     let cluster = Cluster::of("abc").await;
     cluster.set_cut("a", true);

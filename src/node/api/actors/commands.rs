@@ -67,9 +67,13 @@ impl Node {
             );
             return Err(MailError::Refused { name: name.clone(), why });
         }
-        let mut last = MailError::TimedOut { name: name.clone() };
-        let deleted = timeout(ASK_TIMEOUT, self.delete_until_done(name, kind, &mut last)).await;
-        deleted.unwrap_or(Err(last))
+        let delete = async || {
+            let mut last = MailError::TimedOut { name: name.clone() };
+            let deleted = timeout(ASK_TIMEOUT, self.delete_until_done(name, kind, &mut last)).await;
+            deleted.unwrap_or(Err(last))
+        };
+        // Also if this node knows no such actor: the majority may have created it.
+        self.local().with_majority(Some(kind), || Box::pin(delete())).await
     }
 
     /// `last` is the error if the time is over now.
