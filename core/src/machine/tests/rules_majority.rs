@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::world::{Disk, Setup, World};
+use crate::claim::Phase;
 use crate::ids::SessionId;
 use crate::io::{CallError, Event};
 use crate::message::Message;
@@ -62,6 +63,22 @@ fn an_unanswered_start_of_a_fenced_node_never_replaces_the_run_of_the_majority()
         let replies = &world.nodes[&nodes[0]].replies;
         assert_eq!(replies[&call], Ok(run));
         assert!(replies[&unanswered].as_ref().ok().is_none_or(|it| *it == run), "{replies:?}");
+    }
+}
+
+/// A released claim would outlive the node in gossip, and could replace the run that the majority has started.
+#[test]
+fn a_drain_in_a_minority_releases_no_unanswered_start() {
+    let (mut world, nodes) = World::cluster(1, 3);
+    world.isolate(&nodes[0]);
+    world.start(&nodes[0], "account");
+    world.run_for(S * 15);
+    assert_eq!(world.claim_of(&nodes[0], "account").map(|it| &it.phase), Some(&Phase::Claimed));
+    world.drain(&nodes[0], S * 20);
+    for _ in 0..200 {
+        world.run_for(S / 10);
+        let phase = world.claim_of(&nodes[0], "account").map(|it| &it.phase);
+        assert_ne!(phase, Some(&Phase::Released));
     }
 }
 
