@@ -171,7 +171,6 @@ mod fuzz;
 pub(crate) mod gossip;
 pub mod inspect;
 pub(crate) mod key;
-mod lease_store;
 pub(crate) mod link;
 mod msgpack;
 mod mutex;
@@ -224,7 +223,6 @@ pub use self::{
         OutputError, RegisterError, RegisterNameError, RunError, SecretTooShort, StartError,
     },
     events::{Cause, CutStep, Events, Gone, Happenings, NodeEvent, StartReason, TaskEvent, Watch},
-    lease_store::{LeaseError, LeaseStore, MemoryLeases},
     names::{
         Consent, Held, Message, NameEvent, NameWatch, Names, Process, Registered, Registration,
         Request,

@@ -133,8 +133,7 @@ pub mod placement {
 ///
 /// A *key* groups tasks of any kinds, for example by customer. A task gets its key from
 /// [`Enqueue`](crate::Enqueue), so tasks from `run`, children and the runs of schedules have none.
-/// Keys are case-sensitive. With a store that has no [`Ledger`](crate::store::Ledger), the pause or
-/// rate of a key applies only to `throttle`.
+/// Keys are case-sensitive.
 ///
 /// With Postgres, pauses and rates are rows. Without a store, every node has a copy. A change
 /// during a partition then reaches only its own side, and afterwards the later change wins.

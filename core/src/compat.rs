@@ -122,6 +122,11 @@ impl NodeRecord {
 }
 
 impl Peer {
+    /// Whether the peer's record has arrived. Until then, nothing is known of its kinds.
+    pub const fn has_record(&self) -> bool {
+        self.record.is_some()
+    }
+
     /// Whether the peer's release has a feature. False until its record has arrived.
     pub fn supports(&self, feature: Feature) -> bool {
         self.record.as_ref().is_some_and(|record| record.supports(feature))
@@ -134,6 +139,16 @@ impl Members {
         let is_outdated = |peer: &Peer| peer.record.as_ref().is_some_and(|it| !it.orders_holders);
         let found = self.iter().find(|(_, peer)| peer.gone.is_none() && is_outdated(peer));
         found.map(|(session, _)| &session.node)
+    }
+
+    /// Whether the session is a known peer, and its record has arrived.
+    pub fn has_record(&self, session: &SessionId) -> bool {
+        self.get(session).is_some_and(Peer::has_record)
+    }
+
+    /// Whether the record of every peer that is not gone has arrived.
+    pub fn has_all_records(&self) -> bool {
+        self.iter().all(|(_, peer)| peer.gone.is_some() || peer.is_second_hand() || peer.has_record())
     }
 
     pub(crate) fn supports(&self, session: &SessionId, feature: Feature) -> bool {
