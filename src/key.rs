@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use ring::hkdf::{HKDF_SHA256, Salt};
 use sha2::{Digest, Sha256};
 
 /// A 256-bit secret that all nodes of a cluster share, to authenticate and encrypt their traffic.
@@ -43,8 +44,14 @@ impl Key {
         Self(Sha256::new().chain_update(b"handover key v1\0").chain_update(text).finalize().into())
     }
 
-    pub(crate) const fn bytes(&self) -> &[u8; 32] {
-        &self.0
+    /// The key for one protocol, so that a link's frame cannot be replayed as a datagram.
+    pub(crate) fn subkey(&self, purpose: &[u8]) -> [u8; 32] {
+        let mut subkey = [0; 32];
+        let secret = Salt::new(HKDF_SHA256, &[]).extract(&self.0);
+        // Both calls fail only for an output of another length than the hash has.
+        let filled = secret.expand(&[purpose], HKDF_SHA256).and_then(|it| it.fill(&mut subkey));
+        debug_assert!(filled.is_ok());
+        subkey
     }
 
     /// Names the key without giving it away.

@@ -6,12 +6,10 @@
 //! under no key.
 
 use chacha20::{R20, hchacha};
-use hkdf::Hkdf;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::error::Unspecified;
-use sha2::Sha256;
 
 use crate::key::{Key, Keyring};
 
@@ -40,10 +38,7 @@ struct Lane {
 
 impl Lane {
     fn new(key: &Key, cluster: &str) -> Self {
-        // Datagrams have their own derived key, so that a link's frame cannot be replayed as a datagram.
-        let mut derived = [0; 32];
-        // The only error is an output over 255 hashes long.
-        let _ = Hkdf::<Sha256>::new(None, key.bytes()).expand(b"handover gossip v1", &mut derived);
+        let derived = key.subkey(b"handover gossip v1");
         let id = key.id();
         let mut associated = Vec::with_capacity(1 + KEY_ID + cluster.len());
         associated.push(VERSION);

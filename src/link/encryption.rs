@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use hkdf::Hkdf;
-use sha2::Sha256;
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::{CryptoResolver, DefaultResolver, RingResolver};
 use snow::types::{Cipher, Dh, Hash, Random};
@@ -60,11 +58,7 @@ pub(super) fn handshake(
     key: &Key,
     cluster: &str,
 ) -> Result<HandshakeState, snow::Error> {
-    // The cluster's key also encrypts datagrams, so each protocol derives a key of its own.
-    let mut psk = [0; 32];
-    Hkdf::<Sha256>::new(None, key.bytes())
-        .expand(b"handover link psk v1", &mut psk)
-        .map_err(|_| snow::Error::Input)?;
+    let psk = key.subkey(b"handover link psk v1");
     let mut prologue = b"handover link".to_vec();
     prologue.push(VERSION);
     prologue.extend(key.id());

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::recorders::{counter, describe, gauge, histogram};
+use metrics::{
+    Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+};
 
 use super::drain::DrainReport;
 use crate::registry::TaskState;
@@ -28,283 +30,237 @@ pub(crate) struct Arrival {
 
 /// Describes every metric to the recorder. Doing it again changes nothing.
 pub(crate) fn describe() {
-    describe!(describe_gauge, "handover_tasks", Count, "Tasks this node holds, by kind and state");
-    describe!(
-        describe_gauge,
+    describe_gauge!("handover_tasks", Unit::Count, "Tasks this node holds, by kind and state");
+    describe_gauge!(
         "handover_inactive_tasks",
-        Count,
+        Unit::Count,
         "Tasks of the whole cluster that wait in the store or the queue, or have ended, by kind and state"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_runs_ended_total",
-        Count,
+        Unit::Count,
         "Runs that finished or failed on this node, by kind and outcome"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_unread_signals_total",
-        Count,
+        Unit::Count,
         "Signals that were unread when their run ended, and started no next run, by kind"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_failed_attempts_total",
-        Count,
+        Unit::Count,
         "Attempts at a step that failed on this node, by kind"
     );
-    describe!(
-        describe_histogram,
+    describe_histogram!(
         "handover_queue_wait_seconds",
-        Seconds,
+        Unit::Seconds,
         "Time for which a run was due before this node took it from the queue, by kind"
     );
-    describe!(describe_gauge, "handover_peers", Count, "Peers that this node considers alive");
-    describe!(
-        describe_gauge,
+    describe_gauge!("handover_peers", Unit::Count, "Peers that this node considers alive");
+    describe_gauge!(
         "handover_fenced",
-        Count,
+        Unit::Count,
         "1 while this node is self-fenced and runs no tasks of a mode, by mode"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_cut_off",
-        Count,
+        Unit::Count,
         "1 while no peer acknowledges this node's heartbeats, in any mode"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_runtime_blocked",
-        Count,
+        Unit::Count,
         "1 while the runtime that this node's tasks share is blocked"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_overloaded",
-        Count,
+        Unit::Count,
         "1 while this node handles its own events late most of the time"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_lag_seconds",
-        Seconds,
+        Unit::Seconds,
         "Longest time that an event of this node waited to be handled, in the last two seconds"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_names",
-        Count,
+        Unit::Count,
         "Task names this node knows, which count towards `max_names`"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_ended_bytes",
-        Bytes,
+        Unit::Bytes,
         "Memory in use for the records of ended tasks, which `max_ended_bytes` limits"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_ended_evicted_total",
-        Count,
+        Unit::Count,
         "Ended tasks that this node forgot early, to stay within `max_ended_bytes`"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_registrations",
-        Count,
+        Unit::Count,
         "Names registered by all nodes together"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_registrations_left_out_total",
-        Count,
+        Unit::Count,
         "Registered names that this node ignored because their holder exceeds `max_registrations`"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_registrations_lost_total",
-        Count,
+        Unit::Count,
         "Registered names that this node lost in a conflict with another holder"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_mail_dropped_total",
-        Count,
+        Unit::Count,
         "Messages to names that were not delivered, by reason"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_keys_evicted_total",
-        Count,
+        Unit::Count,
         "Keys of calls that a task forgot before they were ten minutes old"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_dead_letters_total",
-        Count,
+        Unit::Count,
         "Messages, starts and alarms that an actor gave up and kept for an operator, by kind"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_gossip_one_way",
-        Count,
+        Unit::Count,
         "Peers that appear reachable in one direction only: they do not acknowledge this node's heartbeats, or only other nodes receive theirs"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_moves_total",
-        Count,
+        Unit::Count,
         "Tasks that moved to this node, by reason and revisions"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_task_double_moves_total",
-        Count,
+        Unit::Count,
         "Moves of a task that had moved within the last ten minutes"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_start_reasons_total",
-        Count,
+        Unit::Count,
         "Tasks that this node took over or resumed, by reason"
     );
-    describe!(
-        describe_histogram,
+    describe_histogram!(
         "handover_stood_still_seconds",
-        Seconds,
+        Unit::Seconds,
         "Duration of periods in which this process did not run at all"
     );
-    describe!(
-        describe_histogram,
+    describe_histogram!(
         "handover_move_gap_seconds",
-        Seconds,
+        Unit::Seconds,
         "Time in which no node ran a moving task, by reason: from the task's stop, or a crashed owner's last sign of life, until the task is known to run again"
     );
-    describe!(
-        describe_histogram,
+    describe_histogram!(
         "handover_overlap_seconds",
-        Seconds,
+        Unit::Seconds,
         "Time for which two nodes ran the same task, from the later start until one copy stopped; reported by the node that stopped"
     );
-    describe!(
-        describe_histogram,
+    describe_histogram!(
         "handover_checkpoint_age_seconds",
-        Seconds,
+        Unit::Seconds,
         "Age of a task's newest checkpoint, by kind; measured when the next checkpoint is committed, and when a node resumes from it"
     );
-    describe!(
-        describe_histogram,
+    describe_histogram!(
         "handover_work_redone_ratio",
-        Count,
+        Unit::Count,
         "Fraction of a run's work that was repeated because of a move, by reason"
     );
-    describe!(describe_histogram, "handover_step_seconds", Seconds, "How long steps took, by kind");
-    describe!(
-        describe_histogram,
+    describe_histogram!("handover_step_seconds", Unit::Seconds, "How long steps took, by kind");
+    describe_histogram!(
         "handover_drain_seconds",
-        Seconds,
+        Unit::Seconds,
         "How long drains took, by outcome"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_abandoned_total",
-        Count,
+        Unit::Count,
         "Tasks whose last commit no other node held when the drain ended"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_parked",
-        Count,
+        Unit::Count,
         "Tasks this node keeps parked, by what they need and why"
     );
-    describe!(
-        describe_gauge,
+    describe_gauge!(
         "handover_one_way",
-        Count,
+        Unit::Count,
         "Tasks on this node whose newest state a current or recent node cannot read, by kind"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_unstored_total",
-        Count,
+        Unit::Count,
         "Checkpoints, results and commands that could not be stored, by location"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_unstoppable_total",
-        Count,
+        Unit::Count,
         "Tasks whose code had not returned when the grace period ended"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_steps_cut_total",
-        Count,
+        Unit::Count,
         "Steps that a drain of this node interrupted, and that another node repeats"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_conflicts_total",
-        Count,
+        Unit::Count,
         "Tasks that two nodes held at once, by which copy continued"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_frames_rejected_total",
-        Count,
+        Unit::Count,
         "Frames from authenticated peers that were rejected, by reason"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_records_rejected_total",
-        Count,
+        Unit::Count,
         "Gossiped records that were malformed, or that their publisher may not write"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_messages_dropped_total",
-        Count,
+        Unit::Count,
         "Messages to peers that could not be queued on a link; essential messages are sent again"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_gossip_rejected_total",
-        Count,
+        Unit::Count,
         "Datagrams that were rejected, by reason"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_link_rejected_total",
-        Count,
+        Unit::Count,
         "Connections closed before a handshake, by reason"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_gossip_dropped_total",
-        Count,
+        Unit::Count,
         "Gossip dropped because a queue was full, by type; it is sent again"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_gossip_send_errors_total",
-        Count,
+        Unit::Count,
         "Datagrams that the operating system failed to send"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_link_rejected_total",
-        Count,
+        Unit::Count,
         "Connections closed before a handshake, by reason"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_gossip_restarts_total",
-        Count,
+        Unit::Count,
         "Restarts of a gossip component that ended unexpectedly, by component"
     );
-    describe!(
-        describe_counter,
+    describe_counter!(
         "handover_gossip_foreign_writes_total",
-        Count,
+        Unit::Count,
         "Times that a peer wrote gossip data that only this node may write; this node overwrote the data"
     );
 }
