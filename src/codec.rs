@@ -203,8 +203,8 @@ fn deserializer(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>
 }
 
 /// Decodes a value that may have been converted from JSON without knowing its type. Types such as
-/// `Uuid`, or maps with numbers as keys, have another form there. Released nodes convert JSON without
-/// a [mark](json), so a value without one is tried in both forms.
+/// `Uuid`, or maps with numbers as keys, have another form there. Values that 0.3.0 or earlier stored
+/// have no [mark](json), so a value without one is tried in both forms.
 ///
 /// # Errors
 /// Returns the description of the mismatch.

@@ -49,7 +49,6 @@ export function state(word, text = word) {
 }
 
 const UNANSWERED = {
-  old_release: 'runs a release of handover that cannot answer',
   gone: 'is down or unreachable',
   no_link: 'has no link to this node',
   timed_out: 'did not answer in time',

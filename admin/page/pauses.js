@@ -39,10 +39,9 @@ async function resumeAll({ type, name }) {
 }
 
 /**
- * During a deploy, a load balancer may ask an older node, whose overview has no controls.
  * @type {(page: Page, type: Target['type']) => Record<string, Pause>}
  */
-const pausesOf = ({ overview }, type) => overview?.controls?.[`paused_${type}s`] ?? {};
+const pausesOf = ({ overview }, type) => overview?.controls[`paused_${type}s`] ?? {};
 
 /** @type {(page: Page, target: Target) => Pause | null} */
 export function pauseOf(page, { type, name }) {

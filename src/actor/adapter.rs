@@ -24,9 +24,6 @@ use crate::task::erased::{self, ActorSettings, Erased};
 use crate::task::survey::Survey;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
-/// The interval at which an actor looks whether the nodes that delay its deletion have gone.
-const DELETION_DELAY_MS: u64 = 60_000;
-
 pub(crate) struct Adapter<A>(pub(super) Arc<A>);
 
 /// The end of a step. The output is `None` for an actor that is deleted.
@@ -48,7 +45,6 @@ pub(super) struct Memory {
     /// The alarm was due when the last owner crashed.
     is_alarm_suspect: AtomicBool,
     suspects: Suspects,
-    deletable_at: AtomicU64,
 }
 
 impl Memory {
@@ -93,7 +89,6 @@ impl<A: Actor> Adapter<A> {
             keeps_run_until: if follows_crash { repeatable_until(cx.wall_ms()) } else { 0 }.into(),
             is_alarm_suspect: (follows_crash && is_alarm_due).into(),
             suspects: Suspects::default(),
-            deletable_at: 0.into(),
         });
         shared.actor.get_or_init(|| memory.clone());
         shared.inbox.screen(reads::shortcut(Arc::clone(&self.0), Arc::downgrade(shared)));
@@ -232,20 +227,12 @@ impl<A: Actor> Adapter<A> {
                 version: Some(A::STATE_VERSION),
             }))));
         }
-        if self.deletion_ms(memory, &stored.actor).is_none_or(|at| at > now) || !inbox.is_empty() {
-            return Ok(None);
-        }
-        if Box::pin(cx.node()?.node_without_deletion()).await.is_some() {
-            memory.deletable_at.store(now.saturating_add(DELETION_DELAY_MS), Relaxed);
+        if stored.actor.deletion_ms(self.0.delete_after()).is_none_or(|at| at > now)
+            || !inbox.is_empty()
+        {
             return Ok(None);
         }
         Ok(Some(Self::delete(cx, &stored.actor)))
-    }
-
-    fn deletion_ms(&self, memory: &Memory, agenda: &Agenda) -> Option<u64> {
-        agenda
-            .deletion_ms(self.0.delete_after())
-            .map(|at| at.max(memory.deletable_at.load(Relaxed)))
     }
 }
 
@@ -294,7 +281,7 @@ impl<A: Actor> Task for Adapter<A> {
         }
         // A message that waits comes before the deletion.
         let earliest = if cx.shared().inbox.is_empty() { 0 } else { cx.wall_ms() + 100 };
-        let deletion = self.deletion_ms(&memory, &stored.actor).map(|at| at.max(earliest));
+        let deletion = stored.actor.deletion_ms(self.0.delete_after()).map(|at| at.max(earliest));
         let is_busy = retry_at > 0 || stored.actor.deliverable().next().is_some();
         let until = Until { is_busy, ..cx.until(alarm.or(deletion).and_then(time_of)) };
         let request = tokio::select! {

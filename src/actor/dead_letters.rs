@@ -1,7 +1,6 @@
 //! The messages, starts and alarms that an actor has given up, and keeps for an operator (Rule 50).
 //!
-//! A dead letter stays in the outbox, as the start of a kind that cannot exist. Releases up to 0.4.0 keep
-//! such a parcel and never deliver it, whereas they would drop a new field in a rollback. This is a stored format.
+//! A dead letter stays in the outbox, as the start of a kind that cannot exist. This is a stored format.
 
 use crate::recorders::counter;
 use bytes::Bytes;

@@ -88,8 +88,8 @@ impl<A: Actor> ActorRef<A> {
     /// a database or a data directory, and in backups.
     ///
     /// # Errors
-    /// [`MailError::Refused`] if the actor has dead letters, or messages that it cannot deliver within 30 s,
-    /// and beside a node of 0.4.0 or earlier. [`MailError::NotFound`] if it is paused or quarantined: resume
+    /// [`MailError::Refused`] if the actor has dead letters, or messages that it cannot deliver within 30 s.
+    /// [`MailError::NotFound`] if it is paused or quarantined: resume
     /// or cancel it first. Otherwise as for [`ActorRef::ask`]. An actor that does not exist is no error.
     pub async fn delete(&self) -> Result<(), MailError> {
         Box::pin(self.node.delete_actor(&self.callee()?, A::KIND)).await

@@ -40,8 +40,7 @@ pub(super) struct Agenda {
     /// The run ends when the outbox is empty.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_closed: bool,
-    /// Set until a message changes the actor: when it is deleted, in Unix milliseconds. Releases up to
-    /// 0.4.0 drop this field and the next three, which loses no data.
+    /// Set until a message changes the actor: when it is deleted, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) blank_until_ms: Option<u64>,
     /// If the kind's unused actors are deleted: a time that is not before the last message or alarm.
@@ -93,7 +92,7 @@ pub(super) fn last_state(output: &[u8]) -> Option<(&[u8], Option<u32>)> {
     Some((state, version))
 }
 
-/// The event of a close. Version 1 is left out, because followers of 0.4.0 cannot read it.
+/// The event of a close. The format leaves version 1 out.
 pub(super) fn closing_event(state: &[u8], version: u32) -> Bytes {
     let version =
         (version > 1 && !state.is_empty()).then(|| codec::encode(&version, 8).ok()).flatten();

@@ -64,7 +64,6 @@ impl<A: Actor> Adapter<A> {
         stored: &mut Stored<A::State>,
         (call, request): (Box<dyn Call<A>>, Request<()>),
     ) -> Result<()> {
-        // Beside a node of 0.2.0, a call has no key and is not repeated.
         let key = request.key().unwrap_or_else(|| uuid::Uuid::now_v7().as_u128());
         let (id, alarm) = (transaction_id(cx, Cause::Message, key), stored.actor.alarm_unix_ms);
         let desk = Arc::clone(cx.shared().inbox.desk());

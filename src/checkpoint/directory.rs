@@ -129,10 +129,10 @@ struct Identity {
     /// The cluster's pauses and rates. A rollback to 466079c drops them.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     settings: Settings,
-    /// Which nodes continued after this one. A rollback to 0.3.0 or older drops it.
+    /// Which nodes continued after this one.
     #[serde(default, skip_serializing_if = "StopRecord::is_empty")]
     last_stop: StopRecord,
-    /// Where the last process kept its records. An older release drops this.
+    /// Where the last process kept its records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     import: Option<crate::rules::import::ImportStage>,
 }

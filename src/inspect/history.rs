@@ -46,7 +46,6 @@ pub enum Happened {
         twice: bool,
         /// True if the entry is about a lock, which `kept` acquired while `stopped` still held it.
         /// The overlap then lasts until `stopped` learnt of that, by the two nodes' wall clocks.
-        /// Nodes up to 0.4.0 drop this field, and show the lock as a task that ran twice.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         lock: bool,
     },

@@ -367,8 +367,6 @@ pub struct Why {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Unanswered {
-    /// The node was not asked, because its release of this library cannot answer.
-    OldRelease,
     /// The node was not asked, because it has died, left or stopped sending heartbeats.
     Gone,
     /// The node was not asked, because there is no TCP connection to it.
@@ -387,7 +385,6 @@ impl Unanswered {
     /// Returns a phrase that follows the node's name, such as "did not answer in time".
     pub const fn text(self) -> &'static str {
         match self {
-            Self::OldRelease => "runs a release of handover that cannot answer",
             Self::Gone => "is down or unreachable",
             Self::NoLink => "has no link to this node",
             Self::TimedOut => "did not answer in time",

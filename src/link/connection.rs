@@ -67,8 +67,8 @@ pub(super) struct Connection {
     pub(super) segment: Option<u16>,
     /// Where the peer listens, if that is known.
     pub(super) address: Option<SocketAddr>,
-    /// After how long without a word the peer holds the link for broken, if it says so.
-    pub(super) patience: Option<Duration>,
+    /// After how long without a word the peer holds the link for broken.
+    pub(super) patience: Duration,
 }
 
 /// The interval of pings for a peer with this timeout. Even if each ping is one interval late, the peer receives
@@ -113,10 +113,8 @@ impl Connection {
             &pulse
         )));
         let transmitter = Transmitter::new(writer, self.encryptor);
-        let ping_every = self.patience.map_or(limits.ping_every, ping_every);
-        let pads = super::handshake::skips_padding(self.patience);
         let sending =
-            ended(transmit(transmitter, outbox, (ping_every, limits.stalled_after), pads));
+            ended(transmit(transmitter, outbox, (ping_every(self.patience), limits.stalled_after)));
         tokio::select! {
             broken = &mut receiving => broken,
             broken = sending => match broken {
@@ -214,7 +212,6 @@ async fn transmit(
     mut transmitter: Transmitter,
     outbox: &Outbox,
     (ping_every, stalled_after): (Duration, Duration),
-    pads: bool,
 ) -> Result<Broken, Broken> {
     let mut tick = interval(ping_every.max(Duration::from_millis(1)));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -232,7 +229,7 @@ async fn transmit(
             _ = tick.tick() => true,
         };
         transmitter = lent.back().ok_or(Broken::Closed)?;
-        if is_idle && pads && padded_at.elapsed() >= PADDING_INTERVAL {
+        if is_idle && padded_at.elapsed() >= PADDING_INTERVAL {
             padded_at = Instant::now();
             transmitter.pad()?;
         } else if is_idle {
@@ -277,8 +274,7 @@ mod tests {
         let mut sending = pin!(ended(transmit(
             transmitter,
             &outbox,
-            (limits.ping_every, limits.stalled_after),
-            true
+            (Duration::from_millis(500), limits.stalled_after)
         )));
         let mut buffer = [0; 512];
         let mut taken = 0;
@@ -305,8 +301,7 @@ mod tests {
             let transmitter = Transmitter::new(near, cipher_pair().0);
             let every = ping_every(patience);
             assert!(every * 2 < patience * 9 / 10, "{patience:?}: it would give up");
-            let sending =
-                ended(transmit(transmitter, &outbox, (every, Duration::from_secs(60)), true));
+            let sending = ended(transmit(transmitter, &outbox, (every, Duration::from_secs(60))));
             let minute = Duration::from_secs(60);
             assert!(timeout(minute, sending).await.is_err(), "{patience:?}");
             let (mut bytes, mut pings) = (Vec::new(), 0);
@@ -330,8 +325,7 @@ mod tests {
         let mut sending = pin!(ended(transmit(
             transmitter,
             &outbox,
-            (limits.ping_every, limits.stalled_after),
-            true
+            (Duration::from_millis(500), limits.stalled_after)
         )));
         // From now on nothing waits, and the link's task sleeps.
         assert!(futures_util::poll!(sending.as_mut()).is_pending());

@@ -7,7 +7,6 @@ use bytes::Bytes;
 pub(super) const FRAME: usize = 16 * 1024;
 
 /// The longest message of [`Class::Mail`] and [`Class::Answer`], which a batch of events may need.
-/// Releases before 0.3.0 read 64 KiB, and their senders see to that.
 pub(super) const MAX_MAIL: usize = 34 << 20;
 
 /// Which queue a message takes.

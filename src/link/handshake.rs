@@ -49,7 +49,7 @@ impl Local {
         encode(&Introduction {
             session: self.session.clone(),
             address: self.address,
-            patience_ms: u32::try_from(self.patience.as_millis()).ok(),
+            patience_ms: Some(u32::try_from(self.patience.as_millis()).unwrap_or(u32::MAX)),
             pads: true,
             is_joining: stance != Stance::MayBeUp,
             waits_for_you: stance == Stance::WaitsForAsker,
@@ -111,10 +111,10 @@ struct Introduction {
     session: SessionId,
     #[serde(rename = "a")]
     address: SocketAddr,
-    /// After how long without a word the sender holds a link for broken. The first release does not say.
+    /// After how long without a word the sender holds a link for broken.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     patience_ms: Option<u32>,
-    /// Padding follows the sender's `Verdict::Yes`. Releases up to 0.4.0 send none.
+    /// Padding follows the sender's verdict. A peer that does not say so is outdated (Rule 44).
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pads: bool,
     /// With the next field, the responder's [`Stance`].
@@ -133,8 +133,11 @@ impl Introduction {
         }
     }
 
-    fn patience(&self) -> Option<Duration> {
-        self.patience_ms.map(|ms| Duration::from_millis(ms.into()))
+    /// Fails for an outdated peer, which would misread this node's frames.
+    fn patience(&self) -> io::Result<Duration> {
+        let outdated = || io::Error::other("the peer runs a release of handover before 0.5.0");
+        let ms = self.patience_ms.filter(|_| self.pads).ok_or_else(outdated)?;
+        Ok(Duration::from_millis(ms.into()))
     }
 }
 
@@ -168,23 +171,11 @@ async fn read<'b>(
     Ok(message)
 }
 
-/// Whether a peer skips padding. Only the first release states no patience, and it closes a link at an unknown record.
-pub(super) const fn skips_padding(patience: Option<Duration>) -> bool {
-    patience.is_some()
-}
-
-/// Encrypts a verdict and the padding behind it, for a peer with this patience.
-fn padded(
-    verdict: &Verdict,
-    segment: Option<u16>,
-    patience: Option<Duration>,
-    encryptor: &mut Encryptor,
-) -> Option<Vec<u8>> {
+/// Encrypts a verdict and the padding behind it.
+fn padded(verdict: &Verdict, segment: Option<u16>, encryptor: &mut Encryptor) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     encryptor.encrypt(&encode(verdict)?, &mut out).ok()?;
-    if skips_padding(patience) {
-        encryptor.encrypt(&frame::padding(segment), &mut out).ok()?;
-    }
+    encryptor.encrypt(&frame::padding(segment), &mut out).ok()?;
     Some(out)
 }
 
@@ -205,8 +196,7 @@ pub(super) struct Dialled {
     stream: Box<dyn Stream>,
     encryptor: Encryptor,
     decryptor: Decryptor,
-    patience: Option<Duration>,
-    peer_pads: bool,
+    patience: Duration,
     /// The limit on the stream's TCP segments.
     pub(super) segment: Option<u16>,
 }
@@ -239,13 +229,12 @@ pub(super) async fn dial(
         .and_then(|plain| rmp_serde::from_slice(plain).ok())
         .ok_or(DialError::NotAuthentic)?;
     if peer.session != *expected {
-        // Only releases before 0.5.0 do not pad.
         let (stance, is_outdated) = (peer.stance(), !peer.pads);
         return Err(DialError::WrongPeer { found: peer.session, stance, is_outdated });
     }
-    let patience = peer.patience();
+    let patience = peer.patience()?;
     let (encryptor, decryptor) = encryption::split(noise).map_err(|_| DialError::NotAuthentic)?;
-    Ok(Dialled { stream, encryptor, decryptor, patience, peer_pads: peer.pads, segment: None })
+    Ok(Dialled { stream, encryptor, decryptor, patience, segment: None })
 }
 
 impl Dialled {
@@ -256,9 +245,8 @@ impl Dialled {
         attempt: u64,
         address: SocketAddr,
     ) -> Result<(Connection, u64), DialError> {
-        let third =
-            padded(&Verdict::Yes(attempt), self.segment, self.patience, &mut self.encryptor)
-                .ok_or(DialError::NotAuthentic)?;
+        let third = padded(&Verdict::Yes(attempt), self.segment, &mut self.encryptor)
+            .ok_or(DialError::NotAuthentic)?;
         self.stream.write_all(&third).await?;
         self.stream.flush().await?;
 
@@ -269,9 +257,7 @@ impl Dialled {
         let Verdict::Yes(void) = verdict else {
             return Err(DialError::Rejected);
         };
-        if self.peer_pads {
-            read_padding(&mut *self.stream, &mut self.decryptor).await?;
-        }
+        read_padding(&mut *self.stream, &mut self.decryptor).await?;
         let (mut ping, mut fifth) = (Vec::new(), Vec::new());
         frame::put_ping(&mut ping);
         self.encryptor.encrypt(&ping, &mut fifth).map_err(|_| DialError::NotAuthentic)?;
@@ -302,7 +288,7 @@ pub(super) struct Candidate {
     pub(super) attempt: u64,
     /// Its limit on TCP segments.
     segment: Option<u16>,
-    patience: Option<Duration>,
+    patience: Duration,
     stream: Box<dyn Stream>,
     encryptor: Encryptor,
     decryptor: Decryptor,
@@ -357,10 +343,11 @@ pub(super) async fn answer(
     let Ok(Verdict::Yes(attempt)) = rmp_serde::from_slice(plain) else {
         return Err(AnswerError::NotAuthentic);
     };
-    let segment = if peer.pads { read_padding(&mut *stream, &mut decryptor).await? } else { None };
+    let patience = peer.patience()?;
+    let segment = read_padding(&mut *stream, &mut decryptor).await?;
     Ok(Candidate {
         segment,
-        patience: peer.patience(),
+        patience,
         session: peer.session,
         address: peer.address,
         located: false,
@@ -382,7 +369,7 @@ impl Candidate {
 
     /// Takes the connection; all own dials to this peer up to number `void` are void.
     pub(super) fn accept(mut self, void: u64) -> Option<Connection> {
-        let opening = padded(&Verdict::Yes(void), None, self.patience, &mut self.encryptor)?;
+        let opening = padded(&Verdict::Yes(void), None, &mut self.encryptor)?;
         Some(Connection {
             stream: self.stream,
             encryptor: self.encryptor,
@@ -397,7 +384,7 @@ impl Candidate {
 
     /// Tells the peer that another connection is preferred. The padding lets it try large packets without a new link.
     pub(super) fn reject(mut self) {
-        if let Some(last) = padded(&Verdict::No, None, self.patience, &mut self.encryptor) {
+        if let Some(last) = padded(&Verdict::No, None, &mut self.encryptor) {
             // A fresh stream takes at least the verdict at once, and if not, closing says the same.
             let _ = self.stream.write_all(&last).now_or_never();
         }

@@ -132,10 +132,6 @@ pub(crate) struct LinkLimits {
     pub(crate) answers: QueueLimits,
     /// The queue of bulk messages. Default 8,192 messages, 64 MiB.
     pub(crate) bulk: QueueLimits,
-    /// How often a link checks whether it has sent anything since the last check, and sends a ping if not. Applies if
-    /// the peer does not state its `dead_after`. The peer receives something at least every second interval. Default
-    /// 500 ms, which has to be far below half of the peer's `dead_after`.
-    pub(crate) ping_every: Duration,
     /// A link on which nothing was received for this long is broken. Default 5 s (T/2).
     pub(crate) dead_after: Duration,
     /// A link whose peer takes not a byte of what waits for so long is broken, and what waited is
@@ -164,7 +160,6 @@ impl Default for LinkLimits {
             mail: QueueLimits { messages: 8192, bytes: 64 << 20 },
             answers: QueueLimits { messages: 32_768, bytes: 256 << 20 },
             bulk: QueueLimits { messages: 8192, bytes: 64 << 20 },
-            ping_every: Duration::from_millis(500),
             dead_after: Duration::from_secs(5),
             stalled_after: Duration::from_secs(60),
             verdict: Duration::from_millis(250),

@@ -315,7 +315,7 @@ impl LinkTask {
             }
         };
         if matches!(opened, Err(DialError::Stalled)) {
-            // A peer of an older release never limits its dials, so this node's own must.
+            // The path loses large packets, so spare this node's own next dial the same stall.
             self.packets.shrink();
         }
         opened.is_ok().then_some(connection)

@@ -127,9 +127,8 @@ pub(super) fn set_rate(remote: &Remote, out: &mut Out, key: &Name, rate: Option<
 }
 
 pub(super) fn list_rates(remote: &Remote, out: &mut Out, key: Option<&Name>) -> Outcome {
-    // The overview has the rates too, but that of an older node would look like an empty list.
-    let mut rates = remote.get::<Controls>("controls", &[])?.value.rates;
-    let mut throttles = remote.get::<Overview>("overview", &[])?.value.throttles;
+    let overview = remote.get::<Overview>("overview", &[])?.value;
+    let (mut rates, mut throttles) = (overview.controls.rates, overview.throttles);
     if let Some(key) = key {
         rates.retain(|other, _| other == key);
         throttles.retain(|it| it.key == *key);

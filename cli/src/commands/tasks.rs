@@ -20,15 +20,7 @@ pub(super) fn run(remote: &Remote, out: &mut Out, args: &Tasks) -> Outcome {
     filters.push(("sort", args.sort.clone()));
     filters.extend(args.reverse.then(|| ("descending", "true".into())));
     let limit = if args.all { usize::MAX } else { args.limit };
-    // An older node knows `--state waiting`, but cannot leave out the sleepers.
-    let mut for_older = filters.clone();
-    for_older.retain(|(key, value)| (*key, value.as_str()) != ("rest", "awake"));
-    let ask = || match list(remote, &filters, args.offset, limit) {
-        Err(failure) if failure.is_older_release() && for_older != filters => {
-            list(remote, &for_older, args.offset, limit)
-        }
-        answer => answer,
-    };
+    let ask = || list(remote, &filters, args.offset, limit);
     if args.watch.watch {
         return watch::forever(out, &args.watch, ask, |mut page, answer| {
             remarks(&answer.value).iter().for_each(|remark| page.text(plain(remark)));

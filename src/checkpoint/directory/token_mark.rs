@@ -1,6 +1,4 @@
 //! The file with a time above all fencing tokens that the node has seen.
-//!
-//! An older release rewrites the identity file without the fields that it does not know, but leaves this file alone.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

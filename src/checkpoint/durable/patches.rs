@@ -1,6 +1,6 @@
 //! Stores a serving task's checkpoint as a delta from an earlier row, if little of it has changed.
 //!
-//! Releases up to 0.3.0 read only the table of checkpoints. So that table always has a *fallback*
+//! The format demands that the table of checkpoints always has a *fallback*
 //! with the newest state and keys: an earlier row if those are unchanged, or else a row without the
 //! backlog of events. Opening and closing the file turn all patches into whole rows.
 

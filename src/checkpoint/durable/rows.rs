@@ -131,8 +131,7 @@ pub(super) fn run_key((name, run): &RunKey) -> Vec<u8> {
     key
 }
 
-/// The key of a failed run's last state, if that is longer than an output may be. The first release looks for outputs
-/// under [`run_key`] and offers them to peers, which close the link to a node that sends an oversized output.
+/// The key of a failed run's last state, if that is longer than an output may be. Shorter ones are under [`run_key`].
 pub(super) fn long_key(run: &RunKey) -> Vec<u8> {
     let mut key = run_key(run);
     key.extend_from_slice(LONG);

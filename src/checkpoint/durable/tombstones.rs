@@ -1,4 +1,4 @@
-//! The archive on disk: a row for each tombstone, in a table that older releases leave alone.
+//! The archive on disk: a row for each tombstone, in a table of its own.
 //! A damaged file is replaced without these rows, since every peer has them.
 
 use std::time::Duration;

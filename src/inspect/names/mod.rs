@@ -52,8 +52,7 @@ impl Default for NameQuery {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NameKind {
-    /// A registered name. The locks of nodes up to 0.4.0 also appear as names, unless a newer node
-    /// waits for them.
+    /// A registered name.
     Name,
     /// A name that is held as a [lock](crate::Names::lock), or that a caller waits for.
     Lock,
@@ -97,7 +96,7 @@ pub struct NameInfo {
     pub scope: Option<Name>,
     /// The node that holds the name, or for a group each node that has members. Empty for a free lock.
     pub holders: Vec<NameUse>,
-    /// The nodes that wait for the lock, the longest waiter first. Nodes up to 0.4.0 are missing.
+    /// The nodes that wait for the lock, the longest waiter first.
     pub waiters: Vec<NameUse>,
     /// The same facts as a sentence.
     pub why: Why,

@@ -139,7 +139,6 @@ async fn a_peer_that_falls_silent_is_down_within_the_limit() {
     let dead_after = Duration::from_secs(1);
     let verdict = Duration::from_millis(50);
     let impatient = |config: &mut LinkConfig| {
-        config.limits.ping_every = Duration::from_millis(50);
         config.limits.dead_after = dead_after;
         config.limits.verdict = verdict;
     };

@@ -141,7 +141,6 @@ async fn a_full_queue_says_so_and_has_capacity_again_when_the_peer_reads() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_consumer_does_not_cost_the_link() {
     let impatient = |config: &mut LinkConfig| {
-        config.limits.ping_every = Duration::from_millis(20);
         config.limits.dead_after = Duration::from_millis(1000);
     };
     let mut a = Node::with("a", impatient).await;

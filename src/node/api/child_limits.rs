@@ -43,8 +43,7 @@ impl Cx {
     /// that form to list such tasks, or to set the [rate](crate::Node::set_rate) of their starts.
     ///
     /// A child that exists already keeps the limit with which it was created. A retried child of a
-    /// fan-out waits for this limit instead of `at_once`. `handover::testing` applies no limits. A
-    /// node of 0.4.0 obeys the limit, but only a pause of the longer form of the key.
+    /// fan-out waits for this limit instead of `at_once`. `handover::testing` applies no limits.
     ///
     /// # Errors
     /// The start of a child fails with a fatal error if `key` is not valid as a task name or has more

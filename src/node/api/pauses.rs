@@ -4,7 +4,6 @@ use crate::error::one_line;
 use crate::inspect::Happened;
 use crate::node::Node;
 use crate::node::shared::error::ControlError;
-use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Controls, Target};
 use crate::rules::ids::Name;
 use crate::rules::limits;
@@ -88,13 +87,6 @@ impl Node {
     }
 
     async fn control(&self, command: String, change: ControlChange) -> Result<(), ControlError> {
-        let is_removal =
-            matches!(change, ControlChange::Resume(_) | ControlChange::SetRate(_, None));
-        if let Some(node) =
-            self.local().older_node(Feature::Controls).await?.filter(|_| !is_removal)
-        {
-            return Err(ControlError::OlderNode(node));
-        }
         if !self.local().board.controls.get().has_capacity_for(&change) {
             return Err(ControlError::TooMany);
         }

@@ -71,7 +71,7 @@ impl Node {
     /// [`AnyTask::why`](crate::AnyTask::why) explains what the task is waiting for.
     ///
     /// # Errors
-    /// Returns [`RunError::NoQueue`], [`RunError::QueueFull`] or [`RunError::OlderNode`], or an
+    /// Returns [`RunError::NoQueue`] or [`RunError::QueueFull`], or an
     /// error for an invalid name, invalid arguments, or an existing run of another kind. After
     /// `TimedOut` or `Store`, or if you drop the future, the task may still have been enqueued;
     /// calling again joins it.

@@ -9,7 +9,6 @@ use super::task::{QUERY_RETRY_DELAY, TaskRef};
 use crate::node::shared::error::{HandleError, RunError, SignalError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::Spec;
-use crate::rules::compat::Feature;
 use crate::rules::inbox::StoredSignal;
 use crate::rules::limits;
 use crate::store::Status;
@@ -36,9 +35,6 @@ impl dyn Backend {
             let name = next.0.name.clone();
             let run = self.submit(next.0, crate::store::Enqueue::default()).await?;
             return post_signal(self, (&name, run), false, signal).await;
-        }
-        if let Some(older) = self.node().older_node(Feature::Forwarding).await? {
-            return Err(SignalError::OlderNode(older));
         }
         self.node().until_resumed().await.map_err(RunError::Refused)?;
         let name = next.0.name.clone();

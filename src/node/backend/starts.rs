@@ -12,7 +12,6 @@ use super::task::TaskRef;
 use crate::node::shared::error::RunError;
 use crate::registry::TaskState;
 use crate::rules::claim::{RunContext, Spec};
-use crate::rules::compat::Feature;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::limits;
@@ -187,14 +186,6 @@ impl dyn Backend {
             return Ok(node.place(spec, how.again).await?.uuid);
         }
         let (name, asked) = (spec.name.clone(), spec.kind.clone());
-        let large = (spec.args.len() > limits::ARGS)
-            .then_some((Feature::LargePayloads, "a task with args over 4 KiB"));
-        if let Some((needed, feature)) =
-            how.follow_up.then_some((Feature::FollowUps, "a follow-up")).or(large)
-            && let Some(node) = node.older_node(needed).await?
-        {
-            return Err(RunError::OlderNode { feature, node });
-        }
         let enqueue = || {
             let (spec, how) = (spec.clone(), how.clone());
             self.call(Some(&name), move |it| it.enqueue(spec, how))

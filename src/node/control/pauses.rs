@@ -11,7 +11,6 @@ use super::Control;
 use super::queries::Asker;
 use crate::node::wire::Query;
 use crate::node::wire::question::Question;
-use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::rules::rates::{PERMIT_TTL, Pacer, Permits, Rate};
@@ -93,7 +92,7 @@ impl Control {
 
     fn spread_settings(&mut self) {
         self.apply_settings();
-        let peers: Vec<SessionId> = self.peers_with(Feature::Controls).cloned().collect();
+        let peers: Vec<SessionId> = self.reachable_peers().cloned().collect();
         peers.iter().for_each(|peer| self.send_settings(peer));
     }
 
@@ -104,7 +103,7 @@ impl Control {
 
     /// Call this when a peer's link or record arrives, so that the settings precede every task.
     pub(in crate::node) fn send_settings(&mut self, to: &SessionId) {
-        if !self.controls.settings.is_empty() && self.reaches_with(to, Feature::Controls) {
+        if !self.controls.settings.is_empty() && self.reaches(to).is_ok() {
             let question = Question::Settings(self.controls.settings.clone());
             self.ask_of(
                 to,
@@ -120,8 +119,8 @@ impl Control {
         self.report_steps(now);
         if now.since(self.controls.repaired.1) >= REPAIR_INTERVAL {
             let last = self.controls.repaired.0.as_ref();
-            let next = self.peers_with(Feature::Controls).find(|peer| Some(*peer) > last);
-            let next = next.or_else(|| self.peers_with(Feature::Controls).next()).cloned();
+            let next = self.reachable_peers().find(|peer| Some(*peer) > last);
+            let next = next.or_else(|| self.reachable_peers().next()).cloned();
             next.iter().for_each(|peer| self.send_settings(peer));
             self.controls.repaired = (next, now);
         }
@@ -161,7 +160,7 @@ impl Control {
 
     /// The node that gives out the turns in a cluster without a ledger: the oldest reachable one.
     pub(super) fn pacing_node(&self) -> &SessionId {
-        self.peers_with(Feature::Controls).next().map_or(&self.me, |oldest| oldest.min(&self.me))
+        self.reachable_peers().next().map_or(&self.me, |oldest| oldest.min(&self.me))
     }
 
     fn paces_for(&mut self, now: Time) -> Option<Duration> {
@@ -173,7 +172,7 @@ impl Control {
     pub(in crate::node) fn reserve(&mut self, key: &Name, rate: Rate, wanted: u32) -> Permits {
         let now = self.clock.boot();
         // Each node may still hold one batch of turns from this node's predecessor.
-        let quiet = PERMIT_TTL * (self.peers_with(Feature::Controls).take(9).count() as u32 + 2);
+        let quiet = PERMIT_TTL * (self.reachable_peers().take(9).count() as u32 + 2);
         match self.paces_for(now) {
             Some(age) if age >= quiet => self.controls.pacer.reserve(key, rate, wanted, now),
             age => Permits::new(age.map_or(PERMIT_TTL / 2, |age| quiet - age), 0),

@@ -6,6 +6,11 @@ use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 
 impl Control {
+    /// The peers that can be asked, the oldest first.
+    pub(crate) fn reachable_peers(&self) -> impl Iterator<Item = &SessionId> {
+        self.peers.sessions().filter(|session| self.reaches(session).is_ok())
+    }
+
     /// The reachable peers whose release has a feature, the oldest first.
     pub(crate) fn peers_with(&self, feature: Feature) -> impl Iterator<Item = &SessionId> {
         self.peers.sessions().filter(move |session| self.reaches_with(session, feature))
@@ -19,10 +24,9 @@ impl Control {
     /// Whether another session can be asked.
     pub(crate) fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {
         let peer = self.machine.members().get(session).filter(|peer| peer.gone.is_none());
-        match &peer.ok_or(Unanswered::Gone)?.record {
-            Some(record) if !record.supports(Feature::Inspection) => Err(Unanswered::OldRelease),
-            Some(_) if self.peers.is_linked(session) => Ok(()),
-            _ => Err(Unanswered::NoLink),
+        match peer.ok_or(Unanswered::Gone)?.has_record() && self.peers.is_linked(session) {
+            true => Ok(()),
+            false => Err(Unanswered::NoLink),
         }
     }
 }

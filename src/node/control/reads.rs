@@ -52,6 +52,10 @@ impl ControlLoop for Control {
         all
     }
 
+    fn reachable(&self) -> Vec<SessionId> {
+        self.reachable_peers().chain([&self.me]).cloned().collect()
+    }
+
     fn sessions_with(&self, feature: Feature) -> Vec<SessionId> {
         self.peers_with(feature).chain([&self.me]).cloned().collect()
     }
@@ -78,8 +82,7 @@ impl ControlLoop for Control {
     fn ask_witness(&mut self, query: Query, reply: oneshot::Sender<Option<Answer>>) {
         let Some(name) = query.name() else { return };
         let peers = self.machine.members().iter();
-        let peers = peers
-            .filter(|(_, peer)| peer.is_live() && peer.linked && peer.supports(Feature::Witnesses));
+        let peers = peers.filter(|(_, peer)| peer.is_live() && peer.linked && peer.has_record());
         // The first peer of the rendezvous order is a witness, or the owner.
         let order = placement::rendezvous(name, peers.map(|(session, _)| session));
         if let Some(witness) = order.first().copied().cloned() {
@@ -93,12 +96,7 @@ impl ControlLoop for Control {
         name: Name,
         reply: oneshot::Sender<Option<Answer>>,
     ) {
-        if self
-            .machine
-            .members()
-            .get(peer)
-            .is_some_and(|it| it.linked && it.supports(Feature::LastRuns))
-        {
+        if self.machine.members().get(peer).is_some_and(|it| it.linked && it.has_record()) {
             self.ask_of(peer, Query::LastRun { name }, Asker::Handle(reply));
         }
     }

@@ -15,7 +15,6 @@ use crate::node::wire::{self, Wire};
 use crate::post::Office;
 use crate::rate::Seldom;
 use crate::registry::Directory;
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, NodeId, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::names::{
@@ -223,9 +222,6 @@ impl Control {
                 return drop(reply.send(Err(NotGranted::Joining)));
             }
             Wish::Replace { names, reply } => {
-                if let Some(node) = self.machine.node_lacking(Feature::HolderKinds) {
-                    return drop(reply.send(Err(NotGranted::OlderRelease(node))));
-                }
                 let all = names.iter().map(|(name, _)| name.clone()).collect();
                 scope.registering.insert(call, (all, reply));
                 Event::Replace { call, names }

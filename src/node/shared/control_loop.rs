@@ -38,6 +38,9 @@ pub(crate) trait ControlLoop: Any {
     /// This node's session and those of the nodes that are there, the oldest first.
     fn present(&self) -> Vec<SessionId>;
 
+    /// The peers that can be asked, and then this node.
+    fn reachable(&self) -> Vec<SessionId>;
+
     /// The reachable peers that support a feature, and then this node.
     fn sessions_with(&self, feature: Feature) -> Vec<SessionId>;
 

@@ -249,8 +249,8 @@ pub enum RunError {
         "every node that can run the task is full: raise `max_running`, add a node, or try again later"
     )]
     Full,
-    /// The last node that was asked has reached `max_names`: too many tasks are unfinished. Ended
-    /// tasks count only beside nodes of older releases. Nothing was started.
+    /// The last node that was asked has reached `max_names`: too many tasks are unfinished.
+    /// Nothing was started.
     #[error(
         "the nodes have reached their limit of task names: raise `max_names` on every node, or \
          wait until tasks have ended"
@@ -378,8 +378,7 @@ pub enum HandleError {
     )]
     Cancelled,
     /// The run has failed, and its last state is unavailable. The state has expired, or is only on
-    /// unreachable nodes, or the run failed on a node of an earlier release that keeps no such
-    /// state.
+    /// unreachable nodes.
     #[error(
         "the task has failed, and its last state has expired or is unreachable: start a new run \
          with `rerun`; to keep states longer, remove the kind's `retention`, or raise \
@@ -639,11 +638,6 @@ pub enum ControlError {
         Controls::MAX
     )]
     TooMany,
-    /// This live node runs a release of handover that would ignore the pause or the rate.
-    #[error(
-        "pauses and rates cannot be set while the node {0} runs an older release of handover: finish the deploy first"
-    )]
-    OlderNode(NodeId),
     /// This node hears no [majority](crate::NodeBuilder::require_majority) of the members. The change
     /// may have been applied, and is safe to repeat.
     #[error("{0}")]
@@ -680,12 +674,6 @@ pub enum SignalError {
     /// No confirmation came within `call_timeout`. The signal may have been stored.
     #[error("the signal was not confirmed in time, and may be stored: repeat it with the same key")]
     TimedOut,
-    /// This live node runs a release of handover that has no signals, or cannot forward them.
-    #[error(
-        "this signal cannot be sent while the node {0} runs an older release of handover: finish the \
-         deploy first"
-    )]
-    OlderNode(NodeId),
     /// [`Sending::or_start`](crate::tasks::Sending::or_start) or `or_follow_up` could not start the task.
     #[error(transparent)]
     Start(#[from] RunError),

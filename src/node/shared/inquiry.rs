@@ -71,6 +71,16 @@ impl LocalNode {
         join_all(asked).await.into_iter().collect()
     }
 
+    /// Asks this node and all reachable peers. Omits those that do not answer.
+    pub(crate) async fn inquire_reachable(
+        &self,
+        question: Question,
+    ) -> Result<Vec<Reply>, NodeClosed> {
+        let all = self.read(|control| control.reachable()).await?;
+        let questions: Vec<_> = all.into_iter().map(|to| (to, question.clone())).collect();
+        Ok(self.inquire_all(questions).await?.into_iter().flatten().collect())
+    }
+
     /// Asks this node and the peers that have a feature. Omits those that do not answer.
     pub(crate) async fn inquire_with(
         &self,

@@ -41,7 +41,7 @@ pub(crate) const INBOX: &str = "handover.inbox";
 /// The kind of the tasks that take signals from run to run.
 pub(crate) const FORWARDER: &str = "handover.forwarder";
 
-/// Stands between the read and the unread ids in an inbox's output. A node of 0.2.0 takes it for one more id.
+/// Stands between the read and the unread ids in an inbox's output.
 pub(crate) const UNREAD: i64 = i64::MIN;
 
 pub(crate) fn inbox_of(run: Uuid) -> Result<Name, InvalidName> {

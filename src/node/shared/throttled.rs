@@ -74,7 +74,7 @@ impl ThrottledTasks {
         let (mut counts, mut counts_for_kind) = (self.0.lock(), !waiter.is_own_rate);
         if let Some(group) = &waiter.group {
             let tasks = counts.groups.entry(group.clone()).or_default();
-            // The queue of an older release holds nothing back.
+            // Holding a group back stops only queued tasks, so one that grows all the same counts for its kind.
             counts_for_kind |= tasks.calls.len() >= many;
             *tasks.calls.entry(task.clone()).or_default() += 1;
             if tasks.calls.len() >= slots && !std::mem::replace(&mut tasks.is_deferred, true) {

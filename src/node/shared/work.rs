@@ -11,7 +11,7 @@ use crate::rules::nodes::Nodes;
 use crate::rules::trace::TraceContext;
 use crate::store::Work;
 
-/// The content of [`Work::nodes`]. A node of 0.1.0 reads it as [`Nodes`], and ignores the trace.
+/// The content of [`Work::nodes`]. Rows of 0.1.0 have only the [`Nodes`].
 /// The SQL of `handover-postgres` writes this format too.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Extras {

@@ -31,7 +31,7 @@ impl NodeBuilder {
     /// - **Removal.** A task runs only on nodes that declare it. When the last of them has stopped,
     ///   the task is parked with its state, and continues after a rollback. Cancel it to delete the
     ///   state. A call of `run` or `resume` makes it an ordinary task, with the arguments that it
-    ///   had at its first start. Nodes of 0.4.0 and older run every task of their kinds.
+    ///   had at its first start.
     /// - **Ends.** A pause holds through deploys. A task that returns `Done` or is cancelled stays
     ///   ended for as long as it is declared, whatever its kind's retention.
     ///   [`Handle::retry`](crate::Handle::retry) starts a new run: a finished task restarts, and a

@@ -123,12 +123,6 @@ pub(super) fn dead_after(timing: &crate::Timing) -> Duration {
     timing.silence_floor / 2
 }
 
-/// Often enough for a peer that does not state its patience: a ping can come that late again after something else was said,
-/// and such a peer may be less patient than this node.
-fn ping_every(timing: &crate::Timing) -> Duration {
-    (dead_after(timing) / 5).min(Duration::from_millis(150))
-}
-
 /// Opens the stream listener first: whoever hears our datagrams may connect at once, and a refusal
 /// would look like a death. Also returns the advertised address, with its port.
 async fn open_sockets(
@@ -152,7 +146,6 @@ async fn open_sockets(
                 advertise,
                 limits: LinkLimits {
                     dead_after: dead_after(&config.timing),
-                    ping_every: ping_every(&config.timing),
                     unauthenticated: settings.network_limits.handshakes,
                     unauthenticated_of_source: settings.network_limits.source_handshakes,
                     connections_of_source: settings.network_limits.source_connections,

@@ -112,7 +112,7 @@ async fn a_listing_is_filtered_sorted_and_paged_and_marks_what_it_could_not_ask(
     b.close().await;
     let orphan =
         eventually(async || a.task("x/1").info().await.unwrap(), |x| x.unanswered.is_some()).await;
-    assert!(orphan.activity.is_none() && orphan.unanswered != Some(Unanswered::OldRelease));
+    assert!(orphan.activity.is_none());
     until_reason(&a, "x/1", "no_matching_node").await;
     assert!(names(|q| q.failing = true).await.starts_with("x/1 "));
     a.close().await;

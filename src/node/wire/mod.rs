@@ -148,13 +148,12 @@ pub(crate) enum Query {
     },
     /// A question of a person. Only to nodes whose record says that they inspect.
     Inspect(Box<Question>),
-    /// Which run did the name have last? Only to nodes with `Feature::LastRuns`.
+    /// Which run did the name have last?
     LastRun {
         /// The task.
         name: Name,
     },
-    /// Asks for the events in the last checkpoint, as an [`Answer::Output`]. Releases up to 0.3.0
-    /// answer that they do not know.
+    /// Asks for the events in the last checkpoint, as an [`Answer::Output`].
     Events {
         /// The task.
         name: Name,

@@ -46,26 +46,21 @@ pub(crate) enum Question {
     Withdraw { ticket: u64 },
     /// Do this.
     Order(NodeOrder),
-    // The following questions go only to nodes with `Feature::Controls`.
     /// Merge these settings.
     Settings(Settings),
     /// Reserve turns under a rate.
     Reserve { key: Name, rate: Rate, wanted: u32 },
-    // The following questions go only to nodes with `Feature::Reports`.
     /// Which of your tasks are not awake?
     Resting,
     /// When did the runs end whose ends you publish in gossip?
     Ends,
     /// Send your numbers for the charts.
     Samples { first: u32, minutes: u32 },
-    // The following question goes only to nodes with `Feature::Dismissals`.
     /// Keep this record of a dismissal.
     Dismiss(Box<Tombstone>),
-    // The following question goes only to nodes with `Feature::LostPeers`.
     /// Stop reporting this node as lost. Only a node that has lost it replies.
     DismissLost(NodeId),
-    // The following question goes only to nodes with `Feature::QuietRuns`.
-    /// Publish your claim of this name, or all your quiet runs. 0.4.0 publishes only a quiet run.
+    /// Publish your claim of this name, or all your quiet runs.
     Reveal(Option<Name>),
     /// A question of a later build. Never sent.
     #[serde(skip_serializing)]

@@ -13,13 +13,12 @@ use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
 use crate::node::{MailError, Node};
 use crate::post::{Body, MAX_BODY, Undelivered};
-use crate::rules::compat::Feature;
-use crate::rules::ids::{Name, NodeId};
+use crate::rules::ids::Name;
 
 /// The name of the library's own messages to an actor. No handler has it.
 pub(crate) const SYSTEM: &str = "";
 
-/// Each is answered with a count. Releases up to 0.4.0 refuse them.
+/// Each is answered with a count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ActorCommand {
@@ -53,20 +52,7 @@ impl Node {
             .await
     }
 
-    /// A node that would take a deleted actor for a closed one, and drop the messages to it.
-    pub(crate) async fn node_without_deletion(&self) -> Option<NodeId> {
-        let older =
-            (!self.is_detached()).then(|| self.local().older_node(Feature::ActorDeletion))?;
-        older.await.ok()?
-    }
-
     pub(crate) async fn delete_actor(&self, name: &Name, kind: &str) -> Result<(), MailError> {
-        if let Some(node) = self.node_without_deletion().await {
-            let why = format!(
-                "the node {node} runs a release of handover that cannot delete actors: finish the deploy"
-            );
-            return Err(MailError::Refused { name: name.clone(), why });
-        }
         let delete = async || {
             let mut last = MailError::TimedOut { name: name.clone() };
             let deleted = timeout(ASK_TIMEOUT, self.delete_until_done(name, kind, &mut last)).await;

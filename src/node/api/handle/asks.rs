@@ -60,7 +60,7 @@ impl<T> Handle<T> {
     ///
     /// # Errors
     /// Each variant of [`MailError`] says whether the call was handled. A call is not repeated after
-    /// its step has failed, nor beside a node of 0.2.0, nor for longer than ten minutes.
+    /// its step has failed, nor for longer than ten minutes.
     ///
     /// ```
     /// # use handover::{Handle, Result, Task};

@@ -15,7 +15,6 @@ use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError, SignalError};
 use crate::node::shared::local::LocalNode;
 use crate::rules::claim::Spec;
-use crate::rules::compat::Feature;
 use crate::rules::ids::InvalidName;
 use crate::rules::inbox::StoredSignal;
 use crate::task::Job;
@@ -86,7 +85,7 @@ impl<T> Sending<T> {
     /// - A cancel drops the signals that were sent before it. Later ones start the next run.
     ///
     /// Signals that stay unread are [reported](crate::inspect::TaskInfo::unread_signals). The `args`
-    /// may have up to 4 KiB. The call fails with [`SignalError::OlderNode`] beside a node of 0.2.0.
+    /// may have up to 4 KiB.
     ///
     /// # A failed run that is set aside
     /// The run needs an operator until it is retried or dismissed, or its kind's own retention
@@ -124,9 +123,6 @@ fn send(
 ) -> BoxFuture<'static, Result<(), SignalError>> {
     Box::pin(async move {
         let signal = &signal?;
-        if let Some(older) = node.local().older_node(Feature::Signals).await? {
-            return Err(SignalError::OlderNode(older));
-        }
         let (backend, local) = (node.backend(), node.local());
         let task = match target {
             Target::Run => task.map_err(HandleError::from)?,

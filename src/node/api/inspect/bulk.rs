@@ -35,9 +35,8 @@ impl Node {
     ///
     /// # Errors
     /// The store or the queue did not answer, or the node is closed or has not joined its cluster
-    /// within `call_timeout`. With a store, a retry fails
-    /// with [`RunError::OlderNode`] during a deploy from an older release. A retry, a dismissal or a
-    /// cancel fails with [`RunError::Refused`] if the cluster has switched to a store since it began.
+    /// within `call_timeout`. A retry, a dismissal or a cancel fails with
+    /// [`RunError::Refused`] if the cluster has switched to a store since it began.
     /// After an error, or if you drop the future, some tasks may have changed. It is safe to repeat the call.
     ///
     /// ```

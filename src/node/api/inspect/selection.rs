@@ -14,7 +14,6 @@ use crate::node::wire::question::{Question, Reply};
 use crate::node::{Node, NodeClosed};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::{RunCommand, Spec};
-use crate::rules::compat::Feature;
 use crate::rules::family::Parent;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::store::{Filter, Order, State, Summary};
@@ -337,7 +336,7 @@ impl Node {
         let ends = |reply| if let Reply::Ends(ends) = reply { ends } else { Vec::new() };
         Ok(self
             .local()
-            .inquire_with(Feature::Reports, Question::Ends)
+            .inquire_reachable(Question::Ends)
             .await?
             .into_iter()
             .flat_map(ends)
@@ -367,7 +366,7 @@ impl Node {
     /// The tasks on nodes that are not awake.
     async fn resting(&self) -> Result<BTreeMap<Name, Rest>, NodeClosed> {
         let mut resting = BTreeMap::new();
-        for reply in self.local().inquire_with(Feature::Reports, Question::Resting).await? {
+        for reply in self.local().inquire_reachable(Question::Resting).await? {
             if let Reply::Resting { sleeping, held } = reply {
                 resting.extend(sleeping.into_iter().map(|name| (name, Rest::Sleeping)));
                 resting.extend(held.into_iter().map(|name| (name, Rest::Held)));

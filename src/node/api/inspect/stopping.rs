@@ -5,7 +5,6 @@ use crate::inspect::{DrainProgress, Happened, Obstacle, StopCheck, Unanswered, V
 use crate::node::shared::error::NodeError;
 use crate::node::wire::question::{NodeOrder, PROMISE_TTL, Question, Reply};
 use crate::node::{Node, NodeClosed};
-use crate::rules::compat::Feature;
 use crate::rules::ids::{NodeId, SessionId};
 
 /// # Operators: stopping nodes
@@ -16,8 +15,7 @@ impl Node {
     /// the call. You may repeat the call for the node that has the reservation.
     ///
     /// The verdict is `Wait` if another node sends heartbeats but does not answer within one
-    /// second. Nodes that run the first release of 0.1.0 are not asked, and the verdict for
-    /// such a node is `Unknown`. If two live processes share the id, the check applies to the older
+    /// second. If two live processes share the id, the check applies to the older
     /// process. The dry run calls a custom [`Strategy::own`](crate::Strategy::own) for each task.
     /// The method is cancel-safe; at worst, other nodes wait for one minute.
     ///
@@ -108,7 +106,7 @@ impl Node {
     async fn dismiss_lost(&self, node: &str) -> Result<bool, NodeClosed> {
         let Ok(node) = NodeId::new(node) else { return Ok(false) };
         let question = Question::DismissLost(node.clone());
-        let was_lost = !self.local().inquire_with(Feature::LostPeers, question).await?.is_empty();
+        let was_lost = !self.local().inquire_reachable(question).await?.is_empty();
         if was_lost {
             let what = Happened::Ordered { order: "stop-waiting".to_owned(), node: Some(node) };
             self.local().record(None, what).await?;
@@ -171,7 +169,7 @@ impl Node {
                     Ok(Reply::Taken { by, left_ms }) => {
                         return Ok((Some(Obstacle::promised(&by, left_ms)), Vec::new()));
                     }
-                    Err(Unanswered::OldRelease | Unanswered::Gone) => {}
+                    Err(Unanswered::Gone) => {}
                     other => {
                         let why = other.err().unwrap_or(Unanswered::TimedOut).text();
                         let text = format!(
@@ -193,18 +191,11 @@ impl Node {
 /// The verdict on a node that has not answered.
 pub(super) fn unknown(node: NodeId, why: Unanswered) -> StopCheck {
     let mut check = StopCheck::blank(node);
-    let advice = match why {
-        Unanswered::OldRelease => {
-            "stop the node with SIGTERM while no other node is stopping; its exit code reports \
-             the result of the drain"
-        }
-        _ => "ask again, or ask that node directly",
-    };
     check.object(Obstacle::new(
         "unanswered",
         Verdict::Unknown,
         format!("the node {}", why.text()),
-        advice,
+        "ask again, or ask that node directly",
     ));
     check
 }

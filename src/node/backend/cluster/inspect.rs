@@ -12,7 +12,6 @@ use crate::node::wire::question::{Question, Reply};
 use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::rules::branch::Header;
-use crate::rules::compat::Feature;
 use crate::rules::timeline::FlowRecord;
 use crate::store::Sample;
 
@@ -20,9 +19,6 @@ pub(crate) async fn state(task: &TaskRef, info: &TaskInfo) -> Result<Option<Byte
     let (name, run) = (info.name.clone(), info.run);
     if info.state == TaskState::Failed {
         return Ok(task.fetch(Query::Output { name, run }).await?.and_then(|it| state_in(&it)));
-    }
-    if task.node.older_node(Feature::Reports).await?.is_some() {
-        return Ok(None);
     }
     Ok(task.fetch(Query::State { name, run }).await?.as_ref().map(own_state))
 }
@@ -52,7 +48,7 @@ pub(crate) async fn samples(
     first: u32,
     minutes: u32,
 ) -> Result<Vec<Sample>, NodeClosed> {
-    let replies = node.inquire_with(Feature::Reports, Question::Samples { first, minutes }).await?;
+    let replies = node.inquire_reachable(Question::Samples { first, minutes }).await?;
     let samples = |reply| if let Reply::Samples(theirs) = reply { theirs } else { Vec::new() };
     Ok(replies.into_iter().flat_map(samples).collect())
 }

@@ -9,7 +9,6 @@ use crate::node::shared::error::ControlError;
 use crate::node::shared::local::LocalNode;
 use crate::node::wire::question::{Question, Reply};
 use crate::rules::backoff::Backoff;
-use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
 use crate::rules::ids::Name;
 use crate::rules::rates::{Permits, Rate};
@@ -22,7 +21,7 @@ pub(crate) async fn change_controls(
     let (question, began) = (Question::Settings(settings), Instant::now());
     let mut backoff = Backoff::new(node.convergence / 20, node.convergence);
     // A split is noticed late, so a second node must have the change.
-    while node.inquire_with(Feature::Controls, question.clone()).await?.len() < 2
+    while node.inquire_reachable(question.clone()).await?.len() < 2
         && !node.read(|control| control.machine().decides_alone()).await?
     {
         if began.elapsed() >= node.call_timeout {

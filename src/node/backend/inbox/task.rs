@@ -17,7 +17,6 @@ use crate::node::backend::Inner;
 use crate::node::shared::INBOX;
 use crate::post::Request;
 use crate::registry::{Entry, TaskState};
-use crate::rules::compat::Feature;
 use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
 use crate::rules::inbox::{Inbox, MAX_SIGNAL_BYTES, SignalFilter, StoredSignal};
@@ -48,7 +47,6 @@ pub(super) enum InboxRequest {
     Fetch(SignalFilter),
     /// Answered, without signals, once a fetch would find some.
     Watch(SignalFilter),
-    // An inbox of 0.2.0 refuses the following requests.
     /// Sends a signal of which the name's forwarder keeps a copy.
     Forward(StoredSignal),
     /// The signals that count as read if the run ends now.
@@ -292,8 +290,7 @@ impl InboxState {
         let mut unread = Listed::of(&self.inbox, &self.last_reads).unread;
         unread.retain(|id| self.accounted.insert(*id));
         let node = Inner::of(cx)?;
-        // A run on an older node does not name the reads of its last step.
-        if !unread.is_empty() && node.local.older_node(Feature::Forwarding).await?.is_none() {
+        if !unread.is_empty() {
             let kind = match node.local.registry().get(task) {
                 Some(Entry { retired: None, name, run, .. }) => {
                     node.local.read(move |it| it.machine().kind_of(&name, run).cloned()).await?

@@ -84,7 +84,6 @@ impl QueueBackend {
         })
     }
 
-    /// The queue of an older release sends another reply. Each caller then still asks for itself.
     async fn follow(self, waiters: Arc<Waiters>) {
         let (mut known, mut pause) = (Uuid::nil(), CANCELLATION_POLL_INTERVAL);
         loop {

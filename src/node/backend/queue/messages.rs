@@ -1,4 +1,4 @@
-//! The messages to and from the queue task. A task of 0.1.0 ignores fields that it does not know.
+//! The messages to and from the queue task.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

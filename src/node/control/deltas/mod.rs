@@ -17,7 +17,6 @@ use crate::link::Class;
 use crate::node::wire::Wire;
 use crate::node::wire::delta::CheckpointDelta;
 use crate::rules::branch::{Header, Position};
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Event;
 use crate::rules::machine::OwnTask;
@@ -38,7 +37,7 @@ impl Control {
     /// Sends a checkpoint as a delta, if the peer has a base for it. Otherwise returns false.
     pub(super) fn send_delta(&mut self, to: &SessionId, message: &Message) -> bool {
         let Message::Checkpoint { spec, .. } = message else { return false };
-        if !self.machine.record_of(to).is_some_and(|it| it.supports(Feature::Deltas)) {
+        if self.machine.record_of(to).is_none() {
             return false;
         }
         let Some((delta, len)) = self.deltas.outgoing.encode(self.clock.boot(), to, message) else {

@@ -11,7 +11,6 @@ use crate::node::control::telemetry::tally::Measured;
 use crate::node::wire::Wire;
 use crate::rate::Seldom;
 use crate::rules::claim::Claim;
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::Gone;
 use crate::rules::limits;
@@ -140,7 +139,6 @@ impl Control {
                  check the work that was done under the lock"
             );
         }
-        // Older nodes count a `Conflict` under `twice`, but could neither show nor relay a new variant.
         let (kept, stopped) = (by.node.clone(), self.me.node.clone());
         let what = Happened::Conflict { kept, stopped, overlap_ms, twice: true, lock: true };
         self.record(Some(lock.name.clone()), what);
@@ -170,11 +168,6 @@ impl Control {
         older.filter(|session| self.reaches(session).is_ok()).count() < among
     }
 
-    /// Whether a session is known to record nothing, so that others have to.
-    pub(in crate::node) fn records_nothing(&self, session: &SessionId) -> bool {
-        self.machine.record_of(session).is_some_and(|record| !record.supports(Feature::Inspection))
-    }
-
     /// Sends, fetches and forgets, as far as that is due.
     pub(in crate::node) fn keep_history(&mut self, now: Time) {
         if self.inspection.chronicle.due.is_some_and(|due| now >= due) {
@@ -201,8 +194,7 @@ impl Control {
         }
         (self.inspection.chronicle.due, self.inspection.chronicle.rests_until) =
             (None, self.clock.boot() + MIN_BATCH_INTERVAL);
-        let readers = self.peers.sessions().filter(|session| self.reaches(session).is_ok());
-        let readers: Vec<SessionId> = readers.cloned().collect();
+        let readers: Vec<SessionId> = self.reachable_peers().cloned().collect();
         while self.inspection.chronicle.sent < self.inspection.chronicle.log.recorded() {
             let (page, upto) = self.inspection.chronicle.log.own_after(
                 self.inspection.chronicle.sent,
@@ -219,10 +211,9 @@ impl Control {
         let mut unasked = std::mem::take(&mut self.inspection.chronicle.unasked);
         // A peer's record may come after its link.
         unasked.retain(|peer| {
-            self.peers.is_linked(peer)
-                && !matches!(self.reaches(peer), Err(Unanswered::OldRelease | Unanswered::Gone))
+            self.peers.is_linked(peer) && self.reaches(peer) != Err(Unanswered::Gone)
         });
-        let readers = || self.peers.sessions().filter(|session| self.reaches(session).is_ok());
+        let readers = || self.reachable_peers();
         let last = self.inspection.chronicle.asked.0.as_ref();
         let next = match unasked.is_empty() {
             true => readers().find(|peer| Some(*peer) > last).or_else(|| readers().next()),

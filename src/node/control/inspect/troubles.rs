@@ -10,7 +10,6 @@ use crate::inspect::why::code_of;
 use crate::inspect::words::{count, list, ms, span};
 use crate::node::control::Control;
 use crate::node::shared::event::NodeEvent;
-use crate::rules::compat::Feature;
 use crate::rules::ids::NodeId;
 use crate::rules::members::Peer;
 use crate::rules::mode::Mode;
@@ -239,13 +238,7 @@ impl Control {
                 "knows {} and has reached `max_names`, so no new task can start",
                 count(names, "task", "tasks")
             );
-            let next = match self.machine.node_lacking(Feature::Retirement) {
-                Some(node) => format!(
-                    "raise `max_names`, or upgrade {node}: its release makes ended tasks count"
-                ),
-                None => "raise `max_names`".to_owned(),
-            };
-            Why::urgent("too_many_names", text, next)
+            Why::urgent("too_many_names", text, "raise `max_names`")
         });
         let lacks_room = !config.actor_kinds.is_empty() && !self.machine.has_room_for_actors();
         let crowded = crowded.or_else(|| {

@@ -86,9 +86,6 @@ impl Control {
         conflict: Conflict,
     ) {
         if self.telemetry.conflicts.received(&from, number, oldest) {
-            if self.records_nothing(&from) && self.is_witness(1) {
-                self.record_conflict(&conflict, from.node.clone(), !conflict.overlap.is_zero());
-            }
             self.show_conflict(conflict, from.clone());
         }
         self.send(&from, &Wire::ConflictAck { number });

@@ -288,7 +288,7 @@ impl Control {
             let arrival = self.telemetry.tally.moved_here(now, &name, cause, idle_since);
             // The source of a handover has measured it better.
             let is_handover = matches!(cause, Cause::Drain | Cause::Moved | Cause::Rollback);
-            if !is_handover || self.records_nothing(from) {
+            if !is_handover {
                 let step = self.runner.account(&name).map(|(account, _)| account.step);
                 let redone = self.telemetry.tally.redone_here(now.1, &name, cause, arrival.gap);
                 let measured = Measured { gap: arrival.gap, redone, step };
