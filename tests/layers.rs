@@ -44,7 +44,7 @@ const HOMES: [(&str, &[&str]); 2] =
 
 /// The ways to ask whether a node has a store, or whether a task is in it.
 const STORE_QUESTIONS: [&[&str]; 6] = [
-    &["has_ledger"],
+    &["has_store"],
     &["uses_ledger"],
     &["is_in_ledger"],
     &[".", "ledger"],
@@ -56,10 +56,10 @@ const STORE_QUESTIONS: [&[&str]; 6] = [
 const MAY_ASK: [(&str, &str); 6] = [
     ("node/startup/", "builds the store's client"),
     ("node/backend/", "gives the answer"),
-    ("node/shared/records.rs", "defines which tasks a ledger lists, for both threads"),
+    ("node/shared/records.rs", "defines which tasks the store lists, for both threads"),
     ("node/control/external/", "polls and writes the store, on the control thread"),
-    ("node/control/pauses.rs", "must not obey the peers' pauses over those of a ledger"),
-    ("node/control/inspect/", "omits the tasks that a ledger lists, and names the store in `why`"),
+    ("node/control/pauses.rs", "must not obey the peers' pauses over those of the store"),
+    ("node/control/inspect/", "omits the tasks that the store lists, and names the store in `why`"),
 ];
 
 /// The layer of a module or an item, by its path from the crate's root.

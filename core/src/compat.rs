@@ -148,7 +148,8 @@ impl Members {
 
     /// Whether the record of every peer that is not gone has arrived.
     pub fn has_all_records(&self) -> bool {
-        self.iter().all(|(_, peer)| peer.gone.is_some() || peer.is_second_hand() || peer.has_record())
+        self.iter()
+            .all(|(_, peer)| peer.gone.is_some() || peer.is_second_hand() || peer.has_record())
     }
 
     pub(crate) fn supports(&self, session: &SessionId, feature: Feature) -> bool {

@@ -120,7 +120,7 @@ impl Call {
 
     /// Sends a signal that the name's run reads, or else its next run, as
     /// [`Sending::or_follow_up`](handover::tasks::Sending::or_follow_up) does. An ended run is replaced
-    /// a moment after the commit. The database refuses the call while a node of 0.2.0 is running.
+    /// a moment after the commit.
     ///
     /// # Errors
     /// The same as for [`Call::signal`], or the arguments cannot be encoded or exceed 4 KiB.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use handover::store::{
-    Action, Admitted, Assigned, Command, Limit, MAX_INLINE_ARGS, Record, Stage, StoredSignal,
-    Unread, Waits, Work,
+    Action, Admitted, Command, Limit, MAX_INLINE_ARGS, Polled, Record, Stage, StoredSignal, Unread,
+    Waits, Work,
 };
 use handover::{Epoch, Kind, Name};
 use tokio_postgres::Row;
@@ -18,6 +18,9 @@ use crate::writes::end;
 pub(crate) const POLL: &str =
     "select * from handover.poll_3($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
 
+/// The version that a poll records for its session.
+pub(crate) const VERSION: i32 = 3;
+
 /// The limit is `MAX_PAYLOAD`.
 pub(crate) const CHECKPOINT: &str = "select seq, state from (
     select seq, handover.whole_state(name, state, 1048577) as state from handover.tasks
@@ -28,18 +31,16 @@ pub(crate) fn assigned(
     rows: &[Row],
     floors: &mut Floors,
     was_full_search: bool,
-    uses_ledger: bool,
-) -> Result<Assigned, Unreadable> {
-    let mut assigned = Assigned::default();
-    let polled = &mut assigned.polled;
+) -> Result<Polled, Unreadable> {
+    let mut assigned = Polled::default();
     for row in rows {
         let number = || Ok::<u64, Unreadable>(row.try_get::<_, i64>("number_")?.try_into()?);
         let name = || row.try_get::<_, &str>("text_").map(Name::new);
         match row.try_get("what")? {
-            "generation" => polled.generation = number()?,
+            "generation" => assigned.generation = number()?,
             "controls" => assigned.controls_version = number()?,
-            "beat" => polled.beats.push((row.try_get("text_")?, number()?)),
-            "next" => polled.next = Some(Duration::from_millis(number()?)),
+            "beat" => assigned.beats.push((row.try_get("text_")?, number()?)),
+            "next" => assigned.next = Some(Duration::from_millis(number()?)),
             "skipped" if was_full_search => floors.note_full_search(number()?),
             "woken" => assigned.woken.extend(name()?.ok()),
             "ended" => assigned.ended.extend(name()?.ok()),
@@ -89,8 +90,9 @@ pub(crate) fn assigned(
             "run" => match name()? {
                 Ok(name) => {
                     let mut work = work(row)?;
-                    // JSON may grow when it is encoded: by its mark, or unmeasured by version 1 of the schema.
-                    if work.args.len() > MAX_INLINE_ARGS && uses_ledger {
+                    // JSON may grow when it is encoded: by its mark, or in a row that version 1
+                    // of the schema has stored unmeasured.
+                    if work.args.len() > MAX_INLINE_ARGS {
                         work.args.clear();
                     }
                     if let Some(number) = row.try_get("number_")? {
@@ -100,7 +102,7 @@ pub(crate) fn assigned(
                         assigned.retried.push(name.clone());
                     }
                     assigned.admitted.push(admitted(row)?);
-                    polled.runs.push((name, row.try_get("run_")?, work));
+                    assigned.runs.push((name, row.try_get("run_")?, work));
                 }
                 // One bad row must not keep all others from starting.
                 Err(error) => tracing::error!(
@@ -113,7 +115,7 @@ pub(crate) fn assigned(
     }
     if !was_full_search {
         let full_search = floors.remaining().unwrap_or_default();
-        polled.next = Some(polled.next.map_or(full_search, |next| next.min(full_search)));
+        assigned.next = Some(assigned.next.map_or(full_search, |next| next.min(full_search)));
     }
     Ok(assigned)
 }

@@ -165,12 +165,6 @@ impl<'a> Search<'a> {
         )
     }
 
-    /// Applies a command without a version to runs that have no keeper.
-    pub(crate) fn apply_sql(&self, op: &str, retention_s: f64, newest_epoch: i64) -> String {
-        let matches = |most| self.first_names("keeper is null", false, most);
-        self.change_sql("apply_all", matches, (op, retention_s, newest_epoch))
-    }
-
     /// Applies a versioned command. One snapshot has the listed and the active runs, so a run that
     /// wakes or falls asleep meanwhile is found exactly once.
     pub(crate) fn command_sql(&self, op: &str, retention_s: f64, newest_epoch: i64) -> String {
@@ -184,7 +178,7 @@ impl<'a> Search<'a> {
                 "with first_listed as materialized ({first}) select name from ({names}) n {order} limit {most}"
             )
         };
-        self.change_sql("command_all", matches, (op, retention_s, newest_epoch))
+        self.change_sql(matches, (op, retention_s, newest_epoch))
     }
 
     /// Adds the active matches if the filter asks for them. They are in no index for listings, but
@@ -207,10 +201,10 @@ impl<'a> Search<'a> {
         )
     }
 
-    /// Calls a function with the first matches. One match beyond the limit shows whether another call is needed.
+    /// Calls `handover.command_all` with the first matches. One match beyond the limit shows whether
+    /// another call is needed.
     fn change_sql(
         &self,
-        function: &str,
         matches: impl FnOnce(usize) -> String,
         (op, retention_s, newest_epoch): (&str, f64, i64),
     ) -> String {
@@ -220,7 +214,7 @@ impl<'a> Search<'a> {
             "select applied.*, case when cardinality(names) > {limit} then names[{limit}] end as last from (
                 select array_agg(name) as names, array_agg(run) as runs, array_agg({STATE}) as states
                 from ({matches}) m (found), lateral (select {SORTED} from handover.tasks where name = found limit 1) t
-            ) found, handover.{function}('{op}', {retention_s} * interval '1 second', names[:{limit}], runs[:{limit}],
+            ) found, handover.command_all('{op}', {retention_s} * interval '1 second', names[:{limit}], runs[:{limit}],
                 states[:{limit}], {newest_epoch}) applied"
         )
     }

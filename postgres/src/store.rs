@@ -4,17 +4,11 @@ mod ledger;
 mod sending;
 
 use std::fmt;
-use std::net::SocketAddr;
-use std::slice;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use async_trait::async_trait;
 use futures_util::{FutureExt, TryFutureExt};
-use handover::Name;
 use handover::store::call::{self, Lane, MAX_SMALL};
-use handover::store::{
-    Answer, Assigned, Ledger, Poll, Polled, Record, Store, StoreError, Write, Written,
-};
+use handover::store::{Answer, Poll, Polled, StoreError};
 use tokio::sync::watch;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::Type;
@@ -27,8 +21,7 @@ use crate::counts::Recounter;
 use crate::deltas::Bases;
 use crate::floors::Floors;
 use crate::listing::SlowListings;
-use crate::writes::Batch;
-use crate::{Error, Settings, polls, reads, writes};
+use crate::{Error, Settings, polls, writes};
 
 /// A Postgres database as the [store](handover::NodeBuilder::store) of one node. Requires Postgres
 /// 13 or later. One [schema](crate::Schema) serves one cluster.
@@ -173,24 +166,21 @@ impl Postgres {
         }
     }
 
-    /// A node that does not use the ledger polls as one that knows only version 1 of the schema.
-    async fn poll_as(
+    async fn send_poll(
         &self,
         session: &str,
+        revision: &str,
         poll: &Poll,
-        uses_ledger: bool,
-        claims: Option<(&str, &[usize])>,
-    ) -> Result<Assigned, StoreError> {
+        claims: &[usize],
+    ) -> Result<Polled, StoreError> {
         let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
         let (kinds, rooms): (Vec<&str>, Vec<i32>) =
             poll.kinds.iter().map(|(kind, room)| (kind.as_str(), count(*room))).unzip();
-        let is_full_search = !uses_ledger || self.floors().remaining().is_none();
+        let is_full_search = self.floors().remaining().is_none();
         let floor = |(kind, _): &_| self.floors().of(kind).filter(|_| !is_full_search).unzip();
         let (priorities, floors): (Vec<_>, Vec<_>) = poll.kinds.iter().map(floor).unzip();
-        let version: i32 = if uses_ledger { 3 } else { 1 };
-        let revision = claims.map(|(revision, _)| writes::text(revision));
-        let claims: Option<Vec<i32>> =
-            claims.map(|(_, claims)| claims.iter().copied().map(count).collect());
+        let revision = writes::text(revision);
+        let claims: Vec<i32> = claims.iter().copied().map(count).collect();
         let params: [Param<'_>; 13] = [
             (&session, Type::TEXT),
             (&poll.beat, Type::BOOL),
@@ -201,15 +191,15 @@ impl Postgres {
             (&rooms, Type::INT4_ARRAY),
             (&priorities, Type::INT4_ARRAY),
             (&floors, Type::INT8_ARRAY),
-            (&version, Type::INT4),
+            (&polls::VERSION, Type::INT4),
             (&self.dialer.newest.get(), Type::INT8),
             (&claims, Type::INT4_ARRAY),
             (&revision, Type::TEXT),
         ];
         let rows = self.query(&self.polls, polls::POLL, &params).await?;
-        let assigned = polls::assigned(&rows, &mut self.floors(), is_full_search, uses_ledger);
+        let assigned = polls::assigned(&rows, &mut self.floors(), is_full_search);
         let assigned = assigned.map_err(unreadable)?;
-        self.dialer.newest.note_generation(writes::signed(assigned.polled.generation));
+        self.dialer.newest.note_generation(writes::signed(assigned.generation));
         for epoch in assigned.admitted.iter().filter_map(|it| it.epoch) {
             self.dialer.newest.note(writes::signed(epoch.0));
         }
@@ -223,75 +213,6 @@ impl Postgres {
 
 fn answers(rows: &[Row]) -> Result<Vec<Answer>, StoreError> {
     rows.iter().map(|row| writes::answer(row).map_err(unreadable)).collect()
-}
-
-#[async_trait]
-impl Store for Postgres {
-    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
-        answers(&self.send(session, &Batch::of(writes, None)).await?)
-    }
-
-    async fn write_as(
-        &self,
-        session: &str,
-        revision: &str,
-        writes: &[Write],
-    ) -> Result<Written, StoreError> {
-        self.write_in_lane(session, revision, writes).await
-    }
-
-    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
-        Ok(self.poll_as(session, poll, false, None).await?.polled)
-    }
-
-    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
-        reads::only(self.read_many(slice::from_ref(name)).await)
-    }
-
-    async fn read_many(&self, names: &[Name]) -> Vec<Result<Option<Record>, StoreError>> {
-        let names: Vec<_> = names.iter().map(Name::as_str).collect();
-        let (line, limit) = self.read_line();
-        let params: [Param<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&limit, Type::INT4)];
-        let rows = self.query(line, &reads::records(), &params).await;
-        reads::answers(rows, names.len(), |rows| rows.first().map(polls::record).transpose())
-    }
-
-    async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
-        let sql = "select handover.admit($1)";
-        self.query(&self.reads, sql, &[(&cluster, Type::TEXT)]).await.map(drop)
-    }
-
-    async fn announce(
-        &self,
-        session: &str,
-        address: SocketAddr,
-    ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
-        let (sql, address) = ("select * from handover.announce($1, $2)", address.to_string());
-        let params: [Param<'_>; 2] = [(&session, Type::TEXT), (&address, Type::TEXT)];
-        let rows = self.query(&self.reads, sql, &params).await?;
-        Ok(rows.iter().map(|row| row.try_get::<_, &str>(0).ok()?.parse().ok()).collect())
-    }
-
-    fn wakes(&self) -> watch::Receiver<()> {
-        let (wake, wakes) = watch::channel(());
-        let (mut commanded, for_commands) = (self.commanded.subscribe(), wake.clone());
-        tokio::spawn(async move {
-            while commanded.changed().await.is_ok() && for_commands.send(()).is_ok() {}
-        });
-        if let Some(listener) = self.listener.clone() {
-            tokio::spawn(async move {
-                tokio::select! {
-                    () = wake.closed() => {}
-                    () = listener.listen(&wake) => {}
-                }
-            });
-        }
-        wakes
-    }
-
-    fn ledger(&self) -> Option<&dyn Ledger> {
-        Some(self)
-    }
 }
 
 impl fmt::Debug for Postgres {

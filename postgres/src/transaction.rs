@@ -36,8 +36,7 @@ use crate::{Call, Error};
 ///
 /// # Errors
 /// The name is invalid, the arguments exceed 1 MiB, the name has a run of a different kind, or the
-/// database returns an error. The database refuses arguments over 4 KiB, and follow-ups, while a
-/// node that knows only version 1 of the schema is running.
+/// database returns an error.
 pub async fn start<T: Job>(
     tx: &impl GenericClient,
     name: &str,
@@ -84,8 +83,7 @@ pub async fn enqueue_many<T: Job>(
 /// inbox less often, so together with other senders they can fill it to twice its limit.
 ///
 /// # Errors
-/// Returns [`Error::Signal`], or an error of the database. The database refuses signals while a
-/// node that knows only version 1 of the schema is running.
+/// Returns [`Error::Signal`], or an error of the database.
 pub async fn signal<V: Serialize>(
     tx: &impl GenericClient,
     name: &str,

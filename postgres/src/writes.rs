@@ -5,8 +5,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, INBOX_FULL, MAX_DEATHS, StoredSignal,
-    Suspect, UndoStage, Work, Write,
+    Action, Answer, Change, Checkpoint, Command, End, MAX_DEATHS, StoredSignal, Suspect, UndoStage,
+    Work, Write,
 };
 use handover::trace::TraceContext;
 use handover::{Epoch, Kind, Name};
@@ -71,7 +71,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Batch<'a> {
-    pub(crate) fn of(writes: impl IntoIterator<Item = &'a Write>, revision: Option<&str>) -> Self {
+    pub(crate) fn of(writes: impl IntoIterator<Item = &'a Write>, revision: &str) -> Self {
         let mut batch = Self::default();
         for Write { name, run, change } in writes {
             batch.push(name, *run, Fields::of(change, revision));
@@ -167,7 +167,7 @@ impl<'a> Batch<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(change: &'a Change, revision: Option<&str>) -> Self {
+    fn of(change: &'a Change, revision: &str) -> Self {
         let none = Self::default();
         match change {
             Change::Enqueue(work, how) => {
@@ -200,7 +200,7 @@ impl<'a> Fields<'a> {
                     "revives": claim.revives,
                     "max_deaths": MAX_DEATHS,
                     "takes_turns": true,
-                    "revision": revision.map(text),
+                    "revision": text(revision),
                 });
                 let (lease, work) = (Some(claim.lease), Some(&claim.work));
                 Self { op: "claim", lease, work, more: Some(more), ..none }
@@ -313,7 +313,7 @@ pub(crate) fn answer(row: &Row) -> Result<Answer, Unreadable> {
         "holds_from" => Answer::HoldsFrom(epoch()?, checkpoint),
         "held" => Answer::HeldBy(row.try_get("text_")?),
         "paused" => Answer::Paused,
-        "full" => INBOX_FULL,
+        "full" => Answer::InboxFull,
         "other" => Answer::OtherRun,
         "busy" => Answer::Busy,
         stage => Answer::Ended(end(stage, row)?, checkpoint.filter(|_| stage == "failed")),

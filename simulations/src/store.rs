@@ -1,6 +1,7 @@
 //! The store of the mode `external`: the library's model, behind a wire that delays, loses and fails.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,9 +9,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use handover::controls::{Controls, Rate};
 use handover::store::{
-    Action, Answer, Applied, Assigned, Change, Checkpoint, Command, CommandLog, ControlChange,
-    Count, Filter, Ledger, Listing, MemoryStore, Permits, Poll, Polled, Record, Sample, Store,
-    StoreError, StoredSignal, Summary, Watched, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Change, Checkpoint, Command, CommandLog, ControlChange,
+    Count, Filter, Listing, MemoryStore, Permits, Poll, Polled, Record, Report, Sample, Session,
+    Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Fence, Kind, Name};
 use rand::RngExt;
@@ -176,7 +177,7 @@ impl Database {
                 *retention = self.shortened_retention(*retention);
             }
         }
-        let written = self.records.write_as(session, revision, &writes).await?;
+        let written = self.records.write(session, revision, &writes).await?;
         for (write, answer) in writes.iter().zip(&written.answers) {
             if let (
                 Change::Claim(_) | Change::Keep { .. },
@@ -277,11 +278,19 @@ impl Connection {
 
 #[async_trait]
 impl Store for Connection {
-    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
-        Ok(self.write_as(session, "", writes).await?.answers)
+    async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
+        self.database.records.admit(cluster).await
     }
 
-    async fn write_as(
+    async fn announce(
+        &self,
+        session: &str,
+        address: SocketAddr,
+    ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
+        self.database.records.announce(session, address).await
+    }
+
+    async fn write(
         &self,
         session: &str,
         revision: &str,
@@ -291,13 +300,6 @@ impl Store for Connection {
         let (database, writes) = (self.database.clone(), writes.to_vec());
         let (session, revision) = (session.to_owned(), revision.to_owned());
         self.call(async move { database.write((&session, &revision), writes).await }).await
-    }
-
-    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
-        self.database.count(&format!("the poll of {}", self.host));
-        let (records, session, poll) =
-            (self.database.records.clone(), session.to_owned(), poll.clone());
-        self.call(async move { records.poll(&session, &poll).await }).await
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
@@ -311,13 +313,6 @@ impl Store for Connection {
         watch::channel(()).1
     }
 
-    fn ledger(&self) -> Option<&dyn Ledger> {
-        self.database.records.ledger().map(|_| self as &dyn Ledger)
-    }
-}
-
-#[async_trait]
-impl Ledger for Connection {
     async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
         commands.iter().for_each(|command| self.database.count(command.name.as_str()));
         let (database, session, commands) =
@@ -325,25 +320,20 @@ impl Ledger for Connection {
         self.call(async move { database.apply(&session, commands).await }).await
     }
 
-    async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        self.assign_and_claim(session, "", poll, &[]).await
-    }
-
-    async fn assign_and_claim(
+    async fn poll(
         &self,
         session: &str,
         revision: &str,
         poll: &Poll,
         claims: &[usize],
-    ) -> Result<Assigned, StoreError> {
+    ) -> Result<Polled, StoreError> {
         let (records, session, poll) =
             (self.database.records.clone(), session.to_owned(), poll.clone());
         let (revision, claims) = (revision.to_owned(), claims.to_vec());
-        let request =
-            async move { records.assign_and_claim(&session, &revision, &poll, &claims).await };
+        let request = async move { records.poll(&session, &revision, &poll, &claims).await };
         let assigned = self.call(request).await;
         // A node with few slots fetches a backlog run by run. Such a poll is a request about its run.
-        match assigned.as_ref().ok().and_then(|it| it.polled.runs.first()) {
+        match assigned.as_ref().ok().and_then(|it| it.runs.first()) {
             Some((name, ..)) => self.database.count(name.as_str()),
             None => self.database.count(&format!("the poll of {}", self.host)),
         }
@@ -387,6 +377,23 @@ impl Ledger for Connection {
         self.call(async move { records.commands(&name, run).await }).await
     }
 
+    /// The simulated nodes learn of each other only by gossip, so this and the next two calls do nothing.
+    async fn sessions(&self) -> Result<Vec<Session>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    async fn list_active(&self, _: &[String], _: &Filter) -> Result<ActiveRuns, StoreError> {
+        Ok(ActiveRuns::default())
+    }
+
+    async fn report(
+        &self,
+        _: &str,
+        _: &[(Name, Uuid, Option<Report>)],
+    ) -> Result<Vec<Name>, StoreError> {
+        Ok(Vec::new())
+    }
+
     async fn list(&self, filter: &Filter) -> Result<Listing, StoreError> {
         self.database.count(&format!("the listings of {}", self.host));
         let (records, filter) = (self.database.records.clone(), filter.clone());
@@ -399,31 +406,13 @@ impl Ledger for Connection {
         self.call(async move { records.counts().await }).await
     }
 
-    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
-        let (records, filter, action) =
-            (self.database.records.clone(), filter.clone(), self.database.shortened(action));
-        self.call(async move { records.apply_all(&filter, &action).await }).await
-    }
-
-    fn passes_signals_on(&self) -> bool {
-        self.database.records.passes_signals_on()
-    }
-
-    fn keeps_undos(&self) -> bool {
-        self.database.records.keeps_undos()
-    }
-
-    fn versions_commands(&self) -> bool {
-        self.database.records.versions_commands()
-    }
-
     async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
         let (records, filter, action) =
             (self.database.records.clone(), filter.clone(), self.database.shortened(action));
         self.call(async move { records.command_all(&filter, &action).await }).await
     }
 
-    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Applied, StoreError> {
         let (records, failures) = (self.database.records.clone(), failures.to_vec());
         self.call(async move { records.dismiss(&failures).await }).await
     }
@@ -439,7 +428,7 @@ impl Ledger for Connection {
         &self,
         failure: &Summary,
         checkpoint: &Checkpoint,
-    ) -> Result<Option<Applied>, StoreError> {
+    ) -> Result<Applied, StoreError> {
         let (records, failure, checkpoint) =
             (self.database.records.clone(), failure.clone(), checkpoint.clone());
         self.call(async move { records.retry_from(&failure, &checkpoint).await }).await

@@ -32,8 +32,7 @@ use super::heartbeats::Heartbeats;
 use super::timings::{DEFAULT_RETENTION, MIN_RETENTION};
 use super::versions::{FIRST_TIMED, StoreClock, next_version};
 use super::{
-    Action, Answer, Change, Checkpoint, Command, End, Ledger, Sample, Store, StoreError, Suspect,
-    Write,
+    Action, Answer, Change, Checkpoint, Command, End, Sample, Store, StoreError, Suspect, Write,
 };
 use crate::clock::SharedClock;
 use crate::mutex::Mutex;
@@ -106,8 +105,6 @@ pub(crate) struct StoreHealth {
     pub(crate) answered_at: Option<Time>,
     /// The sessions that are reachable by gossip.
     pub(crate) present: BTreeSet<String>,
-    /// A live node whose release lacks the features of a [`Ledger`].
-    pub(crate) older: Option<NodeId>,
     /// Why the last call of each [`Caller`] has failed.
     troubles: [Option<StoreError>; 3],
     write_failed_at: Option<Instant>,
@@ -168,8 +165,7 @@ impl Client {
         self.answer(request.into(), true, None).await
     }
 
-    /// As [`Client::ask`], for a claim. Also returns the crashes that count against the run,
-    /// whose number is 0 if the store does not give it.
+    /// As [`Client::ask`], for a claim. Also returns the crashes that count against a suspect.
     pub(crate) async fn claim(&self, claim: Write) -> (Answer, Option<Suspect>) {
         let suspect = Arc::new(OnceLock::new());
         let answer = self.answer(claim.into(), false, Some(Arc::clone(&suspect))).await;
@@ -223,25 +219,6 @@ impl Client {
         self.queue.lock().writes.is_empty()
     }
 
-    /// Whether the store answers for tasks that sleep or have ended. Only then may commands be sent.
-    pub(crate) fn has_ledger(&self) -> bool {
-        self.store.ledger().is_some()
-    }
-
-    pub(crate) fn passes_signals_on(&self) -> bool {
-        self.store.ledger().is_some_and(Ledger::passes_signals_on)
-    }
-
-    /// Whether a cancel in the store leaves a run the time to undo its work: `Ledger::keeps_undos`.
-    pub(crate) fn keeps_undos(&self) -> bool {
-        self.store.ledger().is_some_and(Ledger::keeps_undos)
-    }
-
-    /// Whether the task's row is the authority for commands: `Ledger::versions_commands`.
-    pub(crate) fn versions_commands(&self) -> bool {
-        self.store.ledger().is_some_and(Ledger::versions_commands)
-    }
-
     /// Returns the version for a command that is given now, after a command with the version `after`.
     pub(crate) fn next_version(&self, after: u64, command: RunCommand) -> u64 {
         let now = self.store_clock.estimate_us(self.clock.boot());
@@ -259,11 +236,7 @@ impl Client {
     }
 
     pub(crate) async fn add_samples(&self, samples: &[Sample]) -> Result<(), StoreError> {
-        patiently(CALL_TIMEOUT, self.ledger()?.add_samples(samples)).await
-    }
-
-    fn ledger(&self) -> Result<&dyn Ledger, StoreError> {
-        self.store.ledger().ok_or_else(|| StoreError::new("the store does not implement `Ledger`"))
+        patiently(CALL_TIMEOUT, self.store.add_samples(samples)).await
     }
 
     pub(crate) fn wakes(&self) -> watch::Receiver<()> {
@@ -276,11 +249,11 @@ impl Client {
     }
 
     /// Notes a beat that was sent at this time, and answered.
-    pub(crate) fn saw(&self, sent: Time, present: BTreeSet<String>, older: Option<NodeId>) {
+    pub(crate) fn saw(&self, sent: Time, present: BTreeSet<String>) {
         self.health.send_modify(|health| {
             health.answered_at =
                 if health.trouble().is_none() { Some(sent) } else { health.answered_at };
-            (health.present, health.older) = (present, older);
+            health.present = present;
         });
     }
 
@@ -290,7 +263,6 @@ impl Client {
         let health = self.health.borrow();
         let is_settled = health.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE_WINDOW);
         health.answered_at.is_some()
-            && health.older.is_none()
             && health.trouble().is_none()
             && is_settled
             && !self.import.stage().is_before_switch()
@@ -304,11 +276,6 @@ impl Client {
     /// Whether the last beat has shown a session that gossip does not reach.
     pub(crate) fn may_have_unlinked(&self) -> bool {
         self.heartbeats.has_others_than(&self.health.borrow().present)
-    }
-
-    /// A live node of an older release, as of the last beat.
-    pub(crate) fn older_node(&self) -> Option<NodeId> {
-        self.health.borrow().older.clone()
     }
 
     /// Why the store does not answer.

@@ -1,8 +1,8 @@
-//! Translates between the store's public types and those of the core's machine for rows.
+//! Translates between the store's types and those of the core's machine for rows.
 
 use super::client::session_of;
 use super::versions::command_of;
-use super::{Answer, Assigned, Checkpoint, Command, End, MAX_WOKEN, Poll, Status, Summary, Work};
+use super::{Answer, Checkpoint, Command, End, MAX_WOKEN, Poll, Polled, Status, Summary, Work};
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
 use crate::rules::io::Outcome;
@@ -31,10 +31,10 @@ impl Poll {
     }
 }
 
-impl Assigned {
+impl Polled {
     pub(crate) fn into_facts(self, receipt: &Receipt) -> rows::Answer {
         let mut admitted = self.admitted.into_iter();
-        let runs = self.polled.runs.into_iter().map(|(name, run, work)| {
+        let runs = self.runs.into_iter().map(|(name, run, work)| {
             let admitted = admitted.next().unwrap_or_default();
             let kind = work.kind.clone();
             let mut spec =
@@ -68,11 +68,11 @@ impl Assigned {
         };
         rows::Answer {
             received_at: receipt.received,
-            generation: self.polled.generation,
-            counters: self.polled.beats,
+            generation: self.generation,
+            counters: self.beats,
             runs: runs.collect(),
             has_more_sleepers: self.woken.len() >= MAX_WOKEN,
-            next_work_in: self.polled.next,
+            next_work_in: self.next,
             earlier_grants: self.earlier_claims,
             signalled: self.signalled,
             cancelled: self.cancelled,
@@ -100,7 +100,9 @@ impl Answer {
             Self::Ended(End::Failed(error), last) => {
                 (Input::Ended(Outcome::Failed(error)), Some(Resume::FromRow(last)))
             }
-            Self::OtherRun | Self::Run(..) | Self::Busy => (Input::OtherRun, None),
+            Self::OtherRun | Self::Run(..) | Self::InboxFull | Self::Busy => {
+                (Input::OtherRun, None)
+            }
         }
     }
 }

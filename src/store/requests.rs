@@ -1,4 +1,4 @@
-//! The requests that a node makes of a store, and their answers.
+//! The writes that a node sends to a store, their answers, and the records that they make.
 
 use std::time::Duration;
 
@@ -10,13 +10,15 @@ use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
 use crate::rules::undo::UndoStage;
 
+/// The maximum size of a task's arguments, and of its output, in a store: 1 MiB.
+pub const MAX_PAYLOAD: usize = 1 << 20;
+
 /// The immutable part of a run: its kind, arguments and placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Work {
     /// The task's kind.
     pub kind: Kind,
-    /// The task's arguments as MessagePack with field names: at most 4 KiB, or 1 MiB with a
-    /// [`Ledger`](super::Ledger).
+    /// The task's arguments as MessagePack with field names: at most [`MAX_PAYLOAD`] bytes.
     pub args: Bytes,
     /// The nodes that may run the task, and its trace context. The bytes are opaque to the store,
     /// and empty for a task without either.
@@ -42,7 +44,7 @@ impl Checkpoint {
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The run finished with this output, of at most 64 KiB, or 1 MiB with a [`Ledger`](super::Ledger).
+    /// The run finished with this output, of at most [`MAX_PAYLOAD`] bytes.
     Finished(Bytes),
     /// The run failed with this one-line error. The record keeps its checkpoint.
     Failed(String),
@@ -94,8 +96,8 @@ pub enum Change {
         /// The last state of a failed run, or the last progress and the record of a finished one.
         /// A state is saved only with `held`.
         checkpoint: Option<Checkpoint>,
-        /// The time after which the record may be deleted. A ledger keeps most failures for longer:
-        /// see [`Ledger::note_retentions`](crate::store::Ledger::note_retentions).
+        /// The time after which the record may be deleted. The store keeps most failures for longer:
+        /// see [`Store::note_retentions`](crate::store::Store::note_retentions).
         retention: Duration,
     },
     /// Marks a run as paused, if it has started and no session holds it. Answers
@@ -134,8 +136,7 @@ pub struct Claim {
 /// - The record's last owner wrote the checkpoint after claiming the task.
 /// - The generation has changed, and the checkpoint has a later lease than the owner's. The store
 ///   may have lost that later claim.
-/// - The claim is a repetition, and its offer was accepted before. Only a store with a
-///   [`Ledger`](super::Ledger) must remember that.
+/// - The claim is a repetition, and its offer was accepted before.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// The session that wrote the checkpoint. `None` stands for a node in another mode, whose
@@ -179,6 +180,8 @@ pub enum Answer {
     HeldBy(String),
     /// The run is paused.
     Paused,
+    /// The signal is refused, because the run's inbox is full.
+    InboxFull,
     /// The run has ended. The answer to a claim of a failed run includes the last checkpoint.
     Ended(End, Option<Checkpoint>),
     /// The name has no record, or its record belongs to another run.
@@ -187,18 +190,15 @@ pub enum Answer {
     Busy,
 }
 
-/// The answer to [`Store::write_as`](super::Store::write_as).
+/// The answer to [`Store::write`](super::Store::write).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
     /// One answer per write, in the same order.
     pub answers: Vec<Answer>,
-    /// The names of the granted claims whose runs have two or more [crashes](super::MAX_DEATHS)
+    /// The granted claims whose runs have two or more [crashes](super::MAX_DEATHS)
     /// against them. Only these tasks report [when they wait](super::Action::Waiting).
-    pub suspects: Vec<Name>,
-    /// More about each suspect, in the same order. Without it, a node runs all suspects at once,
-    /// and never sends [`Action::AwaitTurn`](super::Action::AwaitTurn).
-    pub evidence: Vec<Suspect>,
+    pub suspects: Vec<(Name, Suspect)>,
 }
 
 /// The crashes that count against a run.
@@ -222,40 +222,8 @@ impl Suspect {
 impl Written {
     /// Creates an answer without suspects.
     pub const fn new(answers: Vec<Answer>) -> Self {
-        Self { answers, suspects: Vec::new(), evidence: Vec::new() }
+        Self { answers, suspects: Vec::new() }
     }
-}
-
-/// A request for work. The store processes the fields in the order of their declaration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Poll {
-    /// Whether to increment this session's heartbeat counter, list the counters of all sessions,
-    /// and delete some records whose retention has expired.
-    pub beat: bool,
-    /// Sessions that are gone. The store deletes their heartbeat counters, and their runs lose both assignee and
-    /// holder.
-    pub evict: Vec<String>,
-    /// Whether to unassign the runs that this session keeps but that no session holds in the
-    /// current generation.
-    pub again: bool,
-    /// The maximum number of runs to assign to this session, which becomes their assignee. Started runs without an
-    /// assignee come first. Waiting runs that may start follow, by priority and then by age.
-    pub room: usize,
-    /// The kinds that the session runs, each with the maximum number of runs to assign.
-    pub kinds: Vec<(Kind, usize)>,
-}
-
-/// The answer to a [`Poll`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Polled {
-    /// The store's current generation. See [`GENERATION_SHIFT`](super::GENERATION_SHIFT).
-    pub generation: u64,
-    /// The heartbeat counter of each session that has sent a heartbeat or keeps a run.
-    pub beats: Vec<(String, u64)>,
-    /// The runs that this poll assigned to the session. The session must start them in the cluster.
-    pub runs: Vec<(Name, Uuid, Work)>,
-    /// The time until another poll may find more work, if known.
-    pub next: Option<Duration>,
 }
 
 /// The store's record of a task name.

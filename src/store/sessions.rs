@@ -1,4 +1,4 @@
-//! A ledger's records of the nodes. A node needs them for the nodes to which it has no link.
+//! A store's records of the nodes. A node needs them for the nodes to which it has no link.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Summary;
 use crate::rules::ids::Kind;
 
-/// One process that polls the store. See [`Ledger::sessions`](super::Ledger::sessions).
+/// One process that polls the store. See [`Store::sessions`](super::Store::sessions).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Session {
@@ -26,7 +26,7 @@ impl Session {
     }
 }
 
-/// The answer to [`Ledger::list_active`](super::Ledger::list_active).
+/// The answer to [`Store::list_active`](super::Store::list_active).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ActiveRuns {
@@ -41,7 +41,7 @@ pub struct ActiveRuns {
 }
 
 /// A node's account of a run that is failing, or needs an operator. See
-/// [`Ledger::report`](super::Ledger::report). A ledger may keep it in any self-describing format.
+/// [`Store::report`](super::Store::report). The store may keep it in any self-describing format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Report {

@@ -5,44 +5,40 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::client::Client;
 use super::pace::MAX_WRITES;
+use super::proxy::Proxy;
 use super::*;
 use crate::checkpoint::testing::session;
 use crate::clock::SystemClock;
+use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 
 /// Accepts every write at once, except those of a locked name, which it counts.
 #[derive(Debug, Default)]
 struct Locking {
+    store: MemoryStore,
     locked: Mutex<Option<Name>>,
     refused: AtomicU32,
 }
 
 #[async_trait]
-impl Store for Locking {
-    async fn write(&self, _: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+impl Proxy for Locking {
+    fn inner(&self) -> &MemoryStore {
+        &self.store
+    }
+
+    async fn on_write(&self, _: &str, _: &str, writes: &[Write]) -> Result<Written, StoreError> {
         let answer = |write: &Write| {
             let is_locked = self.locked.lock().unwrap().as_ref() == Some(&write.name);
             self.refused.fetch_add(is_locked.into(), Ordering::Relaxed);
             if is_locked { Answer::Busy } else { Answer::Holds(Epoch(1)) }
         };
-        Ok(writes.iter().map(answer).collect())
-    }
-
-    async fn poll(&self, _: &str, _: &Poll) -> Result<Polled, StoreError> {
-        Ok(Polled::default())
-    }
-
-    async fn read(&self, _: &Name) -> Result<Option<Record>, StoreError> {
-        Ok(None)
-    }
-
-    fn wakes(&self) -> watch::Receiver<()> {
-        watch::channel(()).1
+        Ok(Written::new(writes.iter().map(answer).collect()))
     }
 }
 
@@ -126,7 +122,7 @@ async fn sleep_that_reaches_the_store_late_ends_on_time() {
     let (name, run) = (Name::new("t").unwrap(), Uuid::nil());
     let work = Work { kind: crate::Kind::new("k").unwrap(), args: "a".into(), nodes: "".into() };
     let start = Write { name: name.clone(), run, change: Change::Start(work) };
-    store.write("a", &[start]).await.unwrap();
+    store.write("a", "", &[start]).await.unwrap();
     let me = (&session("a"), String::new());
     let client = Client::new(Arc::new(store.clone()), me, clock.clone(), Duration::MAX);
 
@@ -148,7 +144,7 @@ async fn ended_session_sends_no_further_heartbeat() {
     client.poll(&beat, &[]).await.unwrap();
     client.end_session().await;
     client.poll(&beat, &[]).await.unwrap_err();
-    assert_eq!(store.poll("next", &beat).await.unwrap().beats, [("next".to_owned(), 1)]);
+    assert_eq!(store.poll("next", "", &beat, &[]).await.unwrap().beats, [("next".to_owned(), 1)]);
 }
 
 /// Fails the next call when told to, and keeps its writes for a late delivery.
@@ -160,25 +156,22 @@ struct Cutting {
 }
 
 #[async_trait]
-impl Store for Cutting {
-    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
+impl Proxy for Cutting {
+    fn inner(&self) -> &MemoryStore {
+        &self.store
+    }
+
+    async fn on_write(
+        &self,
+        session: &str,
+        revision: &str,
+        writes: &[Write],
+    ) -> Result<Written, StoreError> {
         if std::mem::take(&mut *self.cuts_next.lock().unwrap()) {
             *self.late.lock().unwrap() = writes.to_vec();
             return Err(StoreError::new("the connection was cut"));
         }
-        self.store.write(session, writes).await
-    }
-
-    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
-        self.store.poll(session, poll).await
-    }
-
-    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
-        self.store.read(name).await
-    }
-
-    fn wakes(&self) -> watch::Receiver<()> {
-        self.store.wakes()
+        self.store.write(session, revision, writes).await
     }
 }
 
@@ -206,11 +199,11 @@ async fn write_that_overtakes_a_release_keeps_only_a_reclaimed_row_held() {
             }
             sleep(Duration::from_secs(3)).await;
             let late = cutting.late.lock().unwrap().clone();
-            cutting.store.write(&client.session, &late).await.unwrap();
+            cutting.store.write(&client.session, "", &late).await.unwrap();
             sleep(Duration::from_secs(3)).await;
         })
         .await;
-        let answers = cutting.store.write("b", &[claim()]).await.unwrap();
+        let answers = cutting.store.write("b", "", &[claim()]).await.unwrap().answers;
         assert_eq!(matches!(answers[0], Answer::HeldBy(_)), is_reclaimed, "{answers:?}");
     }
 }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::rules::record::NodeRecord;
-
 use crate::rules::rows::{BEAT_INTERVAL, QUICK_BEAT_INTERVAL};
 
 /// A live node sends its next heartbeat within this time.
@@ -22,13 +20,8 @@ pub(super) const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600
 /// run anew.
 pub(crate) const MIN_RETENTION: Duration = Duration::from_secs(3600);
 
-/// Whether a ledger keeps a kind's failures until they are resolved, given the retention that a node has noted: the
-/// default, or that of a kind with declared tasks. `handover.keeps_failures` is the same.
-pub(super) fn keeps_failures(noted: Option<Duration>) -> bool {
-    noted.is_none_or(|it| it == DEFAULT_RETENTION || it >= NodeRecord::MAX_RETENTION)
-}
-
-/// The retention to note for a kind that sets its own. It must differ from the default: see [`keeps_failures`].
+/// The retention to note for a kind that sets its own. It must differ from the default, under which
+/// the store keeps failures until they are resolved.
 pub(crate) fn distinct_from_default(own: Duration) -> Duration {
     if own == DEFAULT_RETENTION { own + Duration::from_secs(1) } else { own }
 }

@@ -11,7 +11,7 @@ use super::Action;
 use crate::rules::claim::RunCommand;
 use crate::rules::time::Time;
 
-/// Lower versions were counted in gossip by an older release, and say nothing about the row's order.
+/// Lower versions were counted in gossip, and say nothing about the row's order.
 pub(crate) const FIRST_TIMED: u64 = 1 << 40;
 /// A store may count its time in whole milliseconds.
 const CLOCK_MARGIN: Duration = Duration::from_millis(2);

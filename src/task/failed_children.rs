@@ -22,7 +22,7 @@ pub(crate) struct FailedChildren {
 /// A set of children. Each item is a child's key, or the key of a fan-out with a closing slash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChildKeys {
-    /// The first items, which 0.3.0 reads too.
+    /// The first items, which a header keeps by name.
     first: Vec<Name>,
     hashes: BTreeSet<[u8; 4]>,
     /// Items are missing, so any child may belong to the set.
@@ -107,7 +107,7 @@ mod tests {
     use crate::checkpoint::{envelope, testing};
 
     #[test]
-    fn no_handled_failure_is_forgotten_beyond_the_limit_or_through_an_older_node() {
+    fn no_handled_failure_is_forgotten_beyond_the_limit_or_in_a_header_without_hashes() {
         for (count, is_dropped, is_exact) in [
             (15, true, true),
             (16, false, true),

@@ -1,4 +1,4 @@
-//! A task's right to run in an external store, for as long as one loop runs it (Rule 30).
+//! A task's right to run in the store, for as long as one loop runs it (Rule 30).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -137,7 +137,7 @@ impl Hold {
         self.is_importing.load(Ordering::Acquire)
     }
 
-    /// A claim would create a row without the run's limit. The children come first, because a ledger
+    /// A claim would create a row without the run's limit. The children come first, because a store
     /// ends a new child of a cancelled run without its undos.
     async fn reserve_rows(&self) {
         let (client, mut health_rx) = (self.client(), self.client().watch_health());
@@ -236,7 +236,7 @@ impl Hold {
 
     /// Names the signals that the end of the run consumes.
     pub(super) async fn note_last_reads(&self, ids: Vec<i64>) {
-        if !ids.is_empty() && self.client().passes_signals_on() {
+        if !ids.is_empty() {
             let action = Action::LastReads { held: self.held(), ids };
             let command = Command::new(self.spec.name.clone(), self.spec.run.uuid, action);
             self.client().ask(command).await;
@@ -253,11 +253,7 @@ impl Hold {
         retention: Option<Duration>,
     ) -> bool {
         let checkpoint = match end {
-            End::Finished(_) => self
-                .client()
-                .has_ledger()
-                .then_some(ending)
-                .and_then(|it| Some(Checkpoint { seq: 0, bytes: it.encode()? })),
+            End::Finished(_) => ending.encode().map(|bytes| Checkpoint { seq: 0, bytes }),
             _ => last.and_then(pack),
         };
         let (held, retention) = (Some(self.held()), retention.unwrap_or(self.arrival.retention));

@@ -253,22 +253,6 @@ impl Line {
         Some((header, state))
     }
 
-    /// Counts the kept state as a new step, if an older node could not read its checkpoint.
-    pub(crate) fn rewrite_for_older_node(&mut self) {
-        if let Some((header, _)) = &mut self.kept
-            && self.seq == self.kept_seq
-            && self.desk.excludes_older_node(self.seq)
-        {
-            (self.seq, self.kept_seq) = (self.seq + 1, self.seq + 1);
-            header.position = Position { epoch: self.lease.epoch, seq: self.seq };
-            // A store sets a run aside without rewriting its checkpoint.
-            header.name = self.spec.name.clone();
-            header.writer = self.lease.session.clone();
-            header.lineage.clone_from(&self.lineage);
-            self.desk.stepped(self.seq, self.kept_seq);
-        }
-    }
-
     /// A replica or the store has this commit.
     pub(crate) fn acknowledged(&self, position: Position) {
         if position.epoch >= self.first_epoch {
@@ -355,7 +339,7 @@ impl Line {
         self.desk.roll_back();
     }
 
-    /// Continues from the state that an external store has chosen, as an uncommitted state of this lease. The lineage
+    /// Continues from the state that the store has chosen, as an uncommitted state of this lease. The lineage
     /// stays that of the state from gossip, so that replicas drop that one.
     pub(crate) fn adopt(&mut self, mut chosen: Option<(Header, Bytes)>) {
         let attachment = detach(&mut chosen);

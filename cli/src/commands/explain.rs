@@ -1,6 +1,6 @@
 //! The promises of a configuration: of the one on the command line, or of a running node's.
 
-use handover::store::MemoryStore;
+use handover::for_admin::explain_with_store;
 use handover::{Mode, Node, NodeBuilder, Timing};
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,11 @@ pub(super) fn run(common: &Common, out: &mut Out, settings: Settings) -> Outcome
             Remote::new(common)?.get("explain", &[])?.value,
         )
     } else {
-        let sentences = builder(settings).explain().map_err(|error| {
+        let sentences = match settings.mode {
+            Some(Mode::External) => explain_with_store(builder(settings)),
+            _ => builder(settings).explain(),
+        };
+        let sentences = sentences.map_err(|error| {
             let message = format!("a node would refuse to start with these settings: {error}");
             Failure::new(Code::BadConfiguration, "refused", message)
         })?;
@@ -60,8 +64,6 @@ fn builder(settings: Settings) -> NodeBuilder {
     }
     let voters = settings.voters.iter().map(|voter| voter.trim());
     let node = Node::builder("explain").node_id("explain").mode(mode).voters(voters).timing(timing);
-    // It is never asked: any store gives the same promises.
-    let node = with(node, (mode == Mode::External).then(MemoryStore::default), NodeBuilder::store);
     let node = with(node, settings.replicas.map(usize::from), NodeBuilder::replicas);
     let node = with(node, settings.data_dir, NodeBuilder::data_dir);
     let node = with(node, settings.known_dead, NodeBuilder::known_dead);

@@ -19,7 +19,8 @@ pub(crate) async fn compare() -> Result<()> {
     let update = db.prepare("update bare set state = $1 where id = 1").await?;
     let name = Name::new("t")?;
     let write = async |change| {
-        store.write("a", &[Write { name: name.clone(), run: uuid::Uuid::max(), change }]).await
+        let write = Write { name: name.clone(), run: uuid::Uuid::max(), change };
+        store.write("a", "", &[write]).await.map(|written| written.answers)
     };
     let work = Work { kind: Kind::new("k")?, args: Vec::new().into(), nodes: Vec::new().into() };
     let claim = Claim { work, lease: 1, over: None, offer: None, fresh: false, revives: false };

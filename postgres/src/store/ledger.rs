@@ -1,5 +1,6 @@
-//! The store as a ledger: the queue, the tasks that do not run, listings and controls.
+//! The calls of the trait `Store`.
 
+use std::net::SocketAddr;
 use std::slice;
 use std::time::Duration;
 
@@ -7,11 +8,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use handover::controls::{Controls, Rate};
 use handover::store::{
-    Action, ActiveRuns, Answer, Applied, Assigned, Checkpoint, Command, CommandLog, ControlChange,
-    Count, Filter, Ledger, Listing, Permits, Poll, Report, Sample, Session, StoreError,
-    StoredSignal, Summary, Watched,
+    Action, ActiveRuns, Answer, Applied, Checkpoint, Command, CommandLog, ControlChange, Count,
+    Filter, Listing, Permits, Poll, Polled, Record, Report, Sample, Session, Store, StoreError,
+    StoredSignal, Summary, Watched, Write, Written,
 };
 use handover::{Kind, Name};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
@@ -25,24 +27,74 @@ use crate::writes::Batch;
 use crate::{controls, counts, listing, polls, reads, samples, sessions, writes};
 
 #[async_trait]
-impl Ledger for Postgres {
+impl Store for Postgres {
+    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
+        reads::only(self.read_many(slice::from_ref(name)).await)
+    }
+
+    async fn read_many(&self, names: &[Name]) -> Vec<Result<Option<Record>, StoreError>> {
+        let names: Vec<_> = names.iter().map(Name::as_str).collect();
+        let (line, limit) = self.read_line();
+        let params: [Param<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&limit, Type::INT4)];
+        let rows = self.query(line, &reads::records(), &params).await;
+        reads::answers(rows, names.len(), |rows| rows.first().map(polls::record).transpose())
+    }
+
+    async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
+        let sql = "select handover.admit($1)";
+        self.query(&self.reads, sql, &[(&cluster, Type::TEXT)]).await.map(drop)
+    }
+
+    async fn announce(
+        &self,
+        session: &str,
+        address: SocketAddr,
+    ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
+        let (sql, address) = ("select * from handover.announce($1, $2)", address.to_string());
+        let params: [Param<'_>; 2] = [(&session, Type::TEXT), (&address, Type::TEXT)];
+        let rows = self.query(&self.reads, sql, &params).await?;
+        Ok(rows.iter().map(|row| row.try_get::<_, &str>(0).ok()?.parse().ok()).collect())
+    }
+
+    fn wakes(&self) -> watch::Receiver<()> {
+        let (wake, wakes) = watch::channel(());
+        let (mut commanded, for_commands) = (self.commanded.subscribe(), wake.clone());
+        tokio::spawn(async move {
+            while commanded.changed().await.is_ok() && for_commands.send(()).is_ok() {}
+        });
+        if let Some(listener) = self.listener.clone() {
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = wake.closed() => {}
+                    () = listener.listen(&wake) => {}
+                }
+            });
+        }
+        wakes
+    }
+
+    async fn write(
+        &self,
+        session: &str,
+        revision: &str,
+        writes: &[Write],
+    ) -> Result<Written, StoreError> {
+        self.write_in_lane(session, revision, writes).await
+    }
+
     async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
         let batch = Batch::of_commands(commands, session).ok_or_else(unknown_command)?;
         answers(&self.send(session, &batch).await?)
     }
 
-    async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        self.poll_as(session, poll, true, None).await
-    }
-
-    async fn assign_and_claim(
+    async fn poll(
         &self,
         session: &str,
         revision: &str,
         poll: &Poll,
         claims: &[usize],
-    ) -> Result<Assigned, StoreError> {
-        self.poll_as(session, poll, true, Some((revision, claims))).await
+    ) -> Result<Polled, StoreError> {
+        self.send_poll(session, revision, poll, claims).await
     }
 
     async fn describe(&self, name: &Name) -> Result<Option<Summary>, StoreError> {
@@ -205,27 +257,26 @@ impl Ledger for Postgres {
         rows.iter().map(|row| counts::count(row).map_err(unreadable)).collect()
     }
 
-    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
-        self.change_matches(filter, action, Search::apply_sql).await
-    }
-
-    fn passes_signals_on(&self) -> bool {
-        true
-    }
-
-    fn keeps_undos(&self) -> bool {
-        true
-    }
-
-    fn versions_commands(&self) -> bool {
-        true
-    }
-
     async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
-        self.change_matches(filter, action, Search::command_sql).await
+        let (op, retention_s) = match action {
+            Action::Cancel { retention } => ("cancel", writes::seconds(*retention)),
+            Action::Retry => ("retry", 0.0),
+            Action::Pause => ("pause", 0.0),
+            Action::Resume => ("resume", 0.0),
+            _ => return Err(unknown_command()),
+        };
+        let search = Search::new(filter);
+        let sql = search.command_sql(op, retention_s, self.dialer.newest.get());
+        let rows = self.query(&self.commands, &sql, &search.params()).await?;
+        let applied = listing::applied(&rows).map_err(unreadable)?;
+        self.slow_listings.clear();
+        if applied.last.is_none() {
+            self.recounter.renew_after_command();
+        }
+        Ok(applied)
     }
 
-    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Applied, StoreError> {
         let names: Vec<_> = failures.iter().map(|it| it.name.as_str()).collect();
         let runs: Vec<_> = failures.iter().map(|it| it.run).collect();
         let ends: Vec<_> = failures.iter().map(|it| it.ended_ms.map(writes::signed)).collect();
@@ -239,14 +290,14 @@ impl Ledger for Postgres {
         let rows = self.query(&self.commands, sql, &params).await?;
         self.slow_listings.clear();
         self.recounter.renew_after_command();
-        listing::applied(&rows).map(Some).map_err(unreadable)
+        listing::applied(&rows).map_err(unreadable)
     }
 
     async fn retry_from(
         &self,
         failure: &Summary,
         checkpoint: &Checkpoint,
-    ) -> Result<Option<Applied>, StoreError> {
+    ) -> Result<Applied, StoreError> {
         let params: [Param<'_>; 6] = [
             (&failure.name.as_str(), Type::TEXT),
             (&failure.run, Type::UUID),
@@ -258,7 +309,7 @@ impl Ledger for Postgres {
         let sql = "select *, null::text as last from handover.retry_from($1, $2, $3, $4, $5, $6)";
         let rows = self.query(&self.commands, sql, &params).await?;
         self.slow_listings.clear();
-        listing::applied(&rows).map(Some).map_err(unreadable)
+        listing::applied(&rows).map_err(unreadable)
     }
 
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {
@@ -348,30 +399,6 @@ impl Postgres {
     async fn page(&self, search: &Search<'_>, total: usize) -> Result<Vec<Summary>, StoreError> {
         let rows = self.query(&self.listings, &search.page_sql(total), &search.params()).await?;
         rows.iter().map(listing::summary).collect::<Result<_, _>>().map_err(unreadable)
-    }
-
-    async fn change_matches<'a>(
-        &self,
-        filter: &'a Filter,
-        action: &Action,
-        statement: fn(&Search<'a>, &str, f64, i64) -> String,
-    ) -> Result<Applied, StoreError> {
-        let (op, retention_s) = match action {
-            Action::Cancel { retention } => ("cancel", writes::seconds(*retention)),
-            Action::Retry => ("retry", 0.0),
-            Action::Pause => ("pause", 0.0),
-            Action::Resume => ("resume", 0.0),
-            _ => return Err(unknown_command()),
-        };
-        let search = Search::new(filter);
-        let sql = statement(&search, op, retention_s, self.dialer.newest.get());
-        let rows = self.query(&self.commands, &sql, &search.params()).await?;
-        let applied = listing::applied(&rows).map_err(unreadable)?;
-        self.slow_listings.clear();
-        if applied.last.is_none() {
-            self.recounter.renew_after_command();
-        }
-        Ok(applied)
     }
 
     async fn count(&self, search: &Search<'_>, sql: &str) -> Result<usize, StoreError> {

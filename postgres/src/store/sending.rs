@@ -47,14 +47,14 @@ impl Postgres {
     ) -> Result<Written, StoreError> {
         let deferred = self.defer_large_claims(writes).await?;
         let sent = || writes.iter().zip(&deferred).filter_map(|(it, later)| (!later).then_some(it));
-        let rows = self.send(session, &Batch::of(sent(), Some(revision))).await?;
+        let rows = self.send(session, &Batch::of(sent(), revision)).await?;
         self.write_line().small_claims().clear();
         let mut answers = answers(&rows)?.into_iter();
         let answer = |later: &bool| if *later { Some(Answer::Busy) } else { answers.next() };
         let mut written = Written::new(deferred.iter().map_while(answer).collect());
-        (written.suspects, written.evidence) = (sent().zip(&rows))
+        written.suspects = (sent().zip(&rows))
             .filter_map(|(write, row)| writes::suspect(row).map(|it| (write.name.clone(), it)))
-            .unzip();
+            .collect();
         Ok(written)
     }
 

@@ -58,10 +58,7 @@ impl Cx {
     ///
     /// A queued child is cancelled with its parent. Its handle's
     /// `state` is `None`, and it can be paused only with Postgres. A store queues a child only if
-    /// it has a [`Ledger`](crate::store::Ledger), and both kinds use the mode `External`.
-    ///
-    /// Nodes of the first release of 0.1.0 treat children as ordinary tasks. They neither cancel a
-    /// child with its parent nor keep its result longer.
+    /// both kinds use the mode `External`.
     ///
     /// # Errors
     /// Returns a fatal error if the child's name would exceed 255 bytes, or if `key` contains a
@@ -272,7 +269,7 @@ impl Cx {
                     // The drain has not found a node for this task yet either. That is no failure.
                     Err(RunError::NotUp(_)) if self.draining() => {}
                     // Only another configuration gives a child with a limit its queue.
-                    Err(error @ (RunError::NoQueue(_) | RunError::NoLedger(_))) => {
+                    Err(error @ RunError::NoQueue(_)) => {
                         return Err(Error::from(error).into_fatal());
                     }
                     started => return Ok((node, started?)),

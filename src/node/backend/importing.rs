@@ -1,5 +1,5 @@
-//! Routes the calls of a node with a ledger, until the node knows that nothing is left to import
-//! (Rule 43). Each call goes to the nodes' records or to the ledger, whichever answers for the tasks.
+//! Routes the calls of a node with a store, until the node knows that nothing is left to import
+//! (Rule 43). Each call goes to the nodes' records or to the store, whichever answers for the tasks.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::ledger::LedgerBackend;
+use super::ledger::StoreBackend;
 use super::messages::Wake;
 use super::queue::QueueBackend;
 use super::store::StoreAccess;
@@ -91,7 +91,7 @@ impl dyn Backend {
         woken.await.unwrap_or(Some(Wake::Coming))
     }
 
-    /// [`Operations::ended_record`]. An import does not wait for it: it continues in the ledger.
+    /// [`Operations::ended_record`]. An import does not wait for it: it continues in the store.
     pub(super) fn ended_record<'a>(
         &'a self,
         task: &'a TaskRef,
@@ -122,7 +122,7 @@ impl CallError for HandleError {
 
 pub(crate) struct ImportingBackend {
     pub(super) nodes: QueueBackend,
-    pub(super) ledger: LedgerBackend,
+    pub(super) ledger: StoreBackend,
     /// Until this time, calls wait for a joining node to learn whether its peers have the store.
     pub(super) undecided_until: Instant,
 }

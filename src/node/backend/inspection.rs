@@ -60,7 +60,7 @@ pub(crate) trait Inspection: Backend {
         None
     }
 
-    /// A run's last checkpoint of any size, or the part that the ledger has kept of it after the run's end.
+    /// A run's last checkpoint of any size, or the part that the store has kept of it after the run's end.
     async fn kept_checkpoint(&self, _name: &Name, _run: Uuid) -> Result<Option<Bytes>, RunError> {
         Ok(None)
     }

@@ -5,16 +5,14 @@
 //!
 //! | the node has | backend | a pause of one task | a pause of a kind or a key |
 //! |---|---|---|---|
-//! | a store with a `Ledger` | `ledger/` | `ledger/commands.rs` | `change_controls` in `ledger/mod.rs` |
-//! | a store without one | `basic.rs` | as in `cluster/` | as in `cluster/` |
+//! | a store | `ledger/` | `ledger/commands.rs` | `change_controls` in `ledger/mod.rs` |
 //! | `NodeBuilder::queue` | `queue/` | as in `cluster/` | as in `cluster/` |
-//! | none of these | `cluster/` | `cluster/commands.rs` | `cluster/pauses.rs` |
+//! | neither | `cluster/` | `cluster/commands.rs` | `cluster/pauses.rs` |
 //!
 //! Each backend implements [`Operations`] and [`Inspection`]. `importing.rs` routes the calls while a
-//! cluster moves to a ledger. The other files hold the steps that all backends share, as methods of
+//! cluster moves to a store. The other files hold the steps that all backends share, as methods of
 //! `dyn Backend`.
 
-mod basic;
 pub(super) mod bulk;
 pub(super) mod casts;
 mod cluster;
@@ -47,11 +45,10 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use self::basic::BasicBackend;
 use self::cluster::ClusterBackend;
 use self::importing::ImportingBackend;
 pub(crate) use self::inspection::{Committed, Inspection, Sampled};
-use self::ledger::{LedgerBackend, Sleepers};
+use self::ledger::{Sleepers, StoreBackend};
 use self::messages::Wake;
 use self::queue::QueueBackend;
 use self::retry::{Failure, Found};
@@ -87,7 +84,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    /// Chooses the backend. Calls wait for up to `joins_within`, until a node with a ledger has met its peers.
+    /// Chooses the backend. Calls wait for up to `joins_within`, until a node with a store has met its peers.
     pub(crate) fn new(
         local: LocalNode,
         store: Option<Arc<Client>>,
@@ -96,12 +93,11 @@ impl Inner {
         let local = Arc::new(local);
         let store = store.map(|client| StoreAccess { node: local.clone(), client });
         let backend: Box<dyn Backend> = match (store, QueueBackend::new(&local)) {
-            (Some(store), Some(nodes)) if store.client.has_ledger() => {
-                let (ledger, undecided_until) =
-                    (LedgerBackend(store), local.started + joins_within);
+            (Some(store), Some(nodes)) => {
+                let (ledger, undecided_until) = (StoreBackend(store), local.started + joins_within);
                 Box::new(ImportingBackend { nodes, ledger, undecided_until })
             }
-            (Some(store), _) => Box::new(BasicBackend(store)),
+            (Some(store), None) => Box::new(StoreBackend(store)),
             (None, Some(queue)) if queue.is_registered() => Box::new(queue),
             (None, _) => Box::new(ClusterBackend(local.clone())),
         };
@@ -130,7 +126,7 @@ impl Inner {
         self.backend.importing()
     }
 
-    /// Checks the sleepers in a ledger against this build, until the node ends. The future does not
+    /// Checks the sleepers in the store against this build, until the node ends. The future does not
     /// keep the node alive.
     pub(crate) fn check_sleepers(&self) -> impl Future<Output = Option<()>> + use<> {
         OptionFuture::from(self.importing().map(|it| Sleepers::new(&it.ledger).run()))
@@ -155,7 +151,7 @@ impl Inner {
 /// the store, or has ended.
 ///
 /// A `dyn Backend` dereferences to its [`Inspection`], and its method `call` runs one of the
-/// [`Operations`]. During an import, both choose between the nodes and the ledger for each call.
+/// [`Operations`]. During an import, both choose between the nodes and the store for each call.
 pub(crate) trait Backend: Send + Sync + 'static {
     /// The backend that has the records at this moment. An import neither delays its operations nor
     /// waits for them. Inboxes and forwarders need that, because they serve the calls that it waits for.
@@ -164,7 +160,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Gives access to the shared steps, which are compiled once for all backends.
     fn as_dyn(&self) -> &dyn Backend;
 
-    /// Both backends of a node with a ledger.
+    /// Both backends of a node with a store.
     fn importing(&self) -> Option<&ImportingBackend> {
         None
     }
@@ -230,7 +226,7 @@ pub(crate) trait Operations: Inspection {
         Ok(None)
     }
 
-    /// The summary of a name's run. `known` is the run in gossip, which only a ledger knows better.
+    /// The summary of a name's run. `known` is the run in gossip, which only the store knows better.
     async fn describe(
         &self,
         _name: &Name,

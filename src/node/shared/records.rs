@@ -18,7 +18,7 @@ pub(crate) const fn task_state(state: State) -> TaskState {
     }
 }
 
-/// Whether a ledger lists and counts this task, so that the entry would be a second mention.
+/// Whether a store lists and counts this task, so that the entry would be a second mention.
 pub(crate) fn is_in_ledger(entry: &Entry) -> bool {
     let is_held = matches!(entry.state, TaskState::Paused | TaskState::Quarantined);
     entry.in_store && (is_held || !entry.is_active())
@@ -29,7 +29,7 @@ pub(crate) const fn ended(end: End, retention: Duration) -> Change {
     Change::End { held: None, end, checkpoint: None, retention }
 }
 
-/// The summary of a record from the queue, or from a store without a ledger.
+/// The summary of a record from the queue.
 pub(crate) fn summary(name: Name, Record { run, work, stage }: Record) -> Summary {
     let (status, note) = match stage {
         Stage::Waiting(Waits::Time(at)) => (Status::Scheduled(at), None),

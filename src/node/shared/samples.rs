@@ -1,4 +1,4 @@
-//! This node's numbers for the charts, by minute and kind. With a ledger, the node keeps only the
+//! This node's numbers for the charts, by minute and kind. With a store, the node keeps only the
 //! numbers that it has not yet sent there.
 
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ impl Samples {
         self.add(kind, minute_of(unix_ms), stats);
     }
 
-    /// Answers as [`Ledger::samples`](crate::store::Ledger::samples) does, the newest period first.
+    /// Answers as `Store::samples` does, the newest period first.
     pub(in crate::node) fn read(&self, first: u32, minutes: u32) -> Vec<Sample> {
         let mut periods = BTreeMap::<_, Stats>::new();
         for ((minute, kind), stats) in
@@ -57,7 +57,7 @@ impl Samples {
         listed(periods)
     }
 
-    /// Moves the numbers to the ledger. If only the answer is lost, they count twice.
+    /// Moves the numbers to the store. If only the answer is lost, they count twice.
     pub(in crate::node) async fn flush(&self, client: &Client) {
         if client.trouble().is_some() {
             return;

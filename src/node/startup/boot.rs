@@ -57,7 +57,7 @@ use crate::task::{Host, Kinds, Runner, RunnerConfig, Throttle};
 const COMMANDS: usize = 1024;
 /// Events of each source that wait for the control loop; the source waits beyond that.
 pub(super) const EVENTS: usize = 4096;
-/// How long the calls of a node with a ledger wait for it to learn whether its peers have the store.
+/// How long the calls of a node with a store wait for it to learn whether its peers have the store.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the start of a single process waits for it to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,8 +85,8 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     metrics::create_alert_series();
     let promises = config.promises();
     let settings = &mut config.settings;
-    let has_ledger = settings.store.as_ref().is_some_and(|store| store.ledger().is_some());
-    let has_all_inboxes = has_ledger && settings.kinds.are_all_external(settings.mode());
+    let has_store = settings.store.is_some();
+    let has_all_inboxes = has_store && settings.kinds.are_all_external(settings.mode());
     if !settings.kinds.is_empty() {
         if has_all_inboxes {
             settings.kinds.register_for_import(InboxTask)?;
@@ -95,7 +95,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
             settings.kinds.register(InboxTask)?;
             settings.kinds.register(Forwarder)?;
         }
-        if has_ledger {
+        if has_store {
             settings.kinds.register_for_import(QueueTask)?;
         }
     }
@@ -251,10 +251,8 @@ async fn connect_store(
     let client = Arc::new(Client::new(store, session, clock, settings.store_grace));
     client.admit(&settings.cluster).await?;
     client.note_retentions(&kinds.retentions_in_store()).await?;
-    if client.has_ledger() {
-        // After a failure, the node reads the controls before its first write.
-        let _ = board.controls.refresh(&client).await;
-    }
+    // After a failure, the node reads the controls before its first write.
+    let _ = board.controls.refresh(&client).await;
     Ok(Some(client))
 }
 
@@ -321,7 +319,7 @@ fn new_machine(
         last_alive_ms: disk.alive_ms,
         epoch_floor: Some(tokens.epoch_floor(settings.clock.boot())),
         durable: disk.keep.is_durable(),
-        has_ledger: settings.store.as_ref().is_some_and(|store| store.ledger().is_some()),
+        has_ledger: settings.store.is_some(),
         trusts_refusals: settings.known_dead,
         requires_majority: settings.requires_majority,
         kind_limits: kinds.limits_by_kind(),
@@ -389,8 +387,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     super::outdated::refuse(&network.links.prober(), &network.discovery.named.addresses).await?;
     let recorded = disk.keep.import_stage();
     let import = match &client {
-        Some(client) if client.has_ledger() => ImportStage::at_start(recorded),
-        Some(_) => ImportStage::Unknown,
+        Some(_) => ImportStage::at_start(recorded),
         None => ImportStage::NoStore,
     };
     let tokens = Tokens::open(&disk.keep, &*clock).await;

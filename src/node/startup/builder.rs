@@ -175,7 +175,7 @@ impl NodeBuilder {
     ///
     /// - An imported run's end and retention count from the import.
     /// - Its timeline lacks its earlier commands. A cancelled flow loses its timeline.
-    /// - A run that started under a release before 0.4.0 gets the priority 0.
+    /// - A run whose stored record has no priority gets the priority 0.
     /// - A data directory that returns after the import brings back any rate that was removed
     ///   since.
     ///

@@ -78,7 +78,7 @@ impl Settings {
         let voters = self.voters.iter().map(NodeId::new).collect::<Result<Voters, _>>()?;
         for mode in modes {
             timing.check_mode(mode)?;
-            check_mode(mode, &voters, self.store.is_some())?;
+            check_mode(mode, &voters, self.has_store())?;
         }
         self.network_limits.check()?;
         let advertised_within = self
@@ -94,7 +94,7 @@ impl Settings {
         if let Seeds::Addresses(seeds) = &self.seeds {
             seeds.iter().try_for_each(|seed| check_seed(*seed))?;
         }
-        if self.seeds == Seeds::Store && self.store.is_none() {
+        if self.seeds == Seeds::Store && !self.has_store() {
             let (name, why) = ("Seeds::Store".to_owned(), "the node has no `store`".to_owned());
             return Err(StartError::InvalidSeed { name, why });
         }

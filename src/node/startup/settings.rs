@@ -49,6 +49,8 @@ pub(crate) struct Settings {
     /// None for `external` with a store, and `available` without.
     pub(crate) chosen_mode: Option<Mode>,
     pub(crate) store: Option<Arc<dyn Store>>,
+    /// The settings are only checked, as if they had a store. No node starts with them.
+    pub(crate) assumes_store: bool,
     pub(crate) store_grace: Duration,
     pub(crate) has_left_store: bool,
     pub(crate) voters: Vec<String>,
@@ -112,6 +114,7 @@ impl Settings {
             timing: None,
             chosen_mode: None,
             store: None,
+            assumes_store: false,
             has_left_store: false,
             store_grace: Duration::from_secs(60),
             voters: Vec::new(),
@@ -161,14 +164,18 @@ impl Settings {
         }
     }
 
+    pub(super) fn has_store(&self) -> bool {
+        self.store.is_some() || self.assumes_store
+    }
+
     /// Whether the node would keep its tasks only in memory, without the user's permission.
     pub(super) fn lacks_storage(&self) -> bool {
-        let has_storage = self.store.is_some() || self.data_dir.is_some();
+        let has_storage = self.has_store() || self.data_dir.is_some();
         !self.kinds.is_empty() && !has_storage && !self.allows_memory
     }
 
     pub(crate) fn mode(&self) -> Mode {
-        let default = if self.store.is_some() { Mode::External } else { Mode::default() };
+        let default = if self.has_store() { Mode::External } else { Mode::default() };
         self.chosen_mode.unwrap_or(default)
     }
 }

@@ -4,7 +4,7 @@ use super::inspecting::until_reason;
 use super::*;
 use crate::error::Result;
 use crate::flow::{Flow, FlowCx};
-use crate::store::{Ledger, MemoryStore};
+use crate::store::{MemoryStore, Store};
 use crate::tasks::Signal;
 
 const SECOND: Duration = Duration::from_secs(1);

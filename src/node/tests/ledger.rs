@@ -22,7 +22,7 @@ use std::sync::Mutex;
 use super::inspecting::until_reason;
 use super::*;
 use crate::error::{Error, Result};
-use crate::store::{Enqueue, Ledger, MemoryStore, Status, Store};
+use crate::store::{Enqueue, MemoryStore, Status, Store};
 use crate::task::Retry;
 
 const HOUR: Duration = Duration::from_secs(3600);

@@ -5,14 +5,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use async_trait::async_trait;
-use tokio::sync::watch;
 
 use super::*;
 use crate::key::Key;
 use crate::mutex::Mutex;
 use crate::net::{Datagrams, Listener, Network, Stream};
 use crate::node::shared::routes::Routes;
-use crate::store::{Answer, MemoryStore, Poll, Polled, Record, Store, StoreError, Write};
+use crate::store::proxy::Proxy;
+use crate::store::{MemoryStore, StoreError};
 
 /// Longer than `alone_after`.
 const LONG: Duration = Duration::from_secs(20);
@@ -138,20 +138,12 @@ struct Listing {
 }
 
 #[async_trait]
-impl Store for Listing {
-    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
-        self.store.write(session, writes).await
+impl Proxy for Listing {
+    fn inner(&self) -> &MemoryStore {
+        &self.store
     }
 
-    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
-        self.store.poll(session, poll).await
-    }
-
-    async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
-        self.store.read(name).await
-    }
-
-    async fn announce(
+    async fn on_announce(
         &self,
         session: &str,
         address: SocketAddr,
@@ -159,10 +151,6 @@ impl Store for Listing {
         let mut sessions = self.sessions.lock();
         sessions.insert(session.to_owned(), address);
         Ok(sessions.iter().filter(|(it, _)| *it != session).map(|(_, at)| Some(*at)).collect())
-    }
-
-    fn wakes(&self) -> watch::Receiver<()> {
-        self.store.wakes()
     }
 }
 

@@ -8,7 +8,7 @@ use super::{Client, LATE_WRITE_WINDOW};
 use crate::mutex::Mutex;
 use crate::rules::ids::Name;
 use crate::rules::rows::placement::MAX_POLL_GAP;
-use crate::store::Assigned;
+use crate::store::Polled;
 use crate::waiters::{Changes, Waiters};
 
 /// All waiters read their runs at this interval, for changes that the store does not report, such
@@ -35,10 +35,10 @@ impl Default for Ends {
 
 impl Ends {
     /// Takes the answer to a poll, or `None` if the poll has failed.
-    pub(super) fn report(&self, assigned: Option<&Assigned>) {
+    pub(super) fn report(&self, assigned: Option<&Polled>) {
         let mut last_poll = self.last_poll.lock();
         let (last, Some(assigned)) = (last_poll.take(), assigned) else { return };
-        let (now, generation) = (Instant::now(), assigned.polled.generation);
+        let (now, generation) = (Instant::now(), assigned.generation);
         let last =
             last.filter(|it| it.generation == generation && now - it.answered < MAX_POLL_GAP);
         let next_review = match last {

@@ -22,7 +22,7 @@ pub(crate) struct Import {
 pub(crate) struct ImportState {
     /// The calls in flight that use the nodes' records.
     pub(crate) calls: usize,
-    /// The wall clock's time at which an import has switched the calls to the ledger.
+    /// The wall clock's time at which an import has switched the calls to the store.
     pub(crate) switched_ms: Option<u64>,
     /// The cluster has used the store before, and has had a node without it since.
     pub(crate) is_return: bool,
@@ -30,7 +30,7 @@ pub(crate) struct ImportState {
     pub(crate) has_peer_without_store: bool,
     /// The archived runs that callers wait for.
     pub(crate) awaited: BTreeSet<Name>,
-    /// The library's own tasks on this node that have nothing more for the ledger, and continue.
+    /// The library's own tasks on this node that have nothing more for the store, and continue.
     pub(crate) staying: BTreeSet<Name>,
     /// The names that were started without the store, and whether the store's run has displaced theirs.
     pub(crate) started_without_store: BTreeMap<Name, bool>,
@@ -64,7 +64,7 @@ impl Import {
         let _ = self.stage.subscribe().wait_for(|stage| test(*stage)).await;
     }
 
-    /// Waits while the records are copied. Returns `None` if the call goes to the ledger. Cancel-safe.
+    /// Waits while the records are copied. Returns `None` if the call goes to the store. Cancel-safe.
     pub(crate) async fn begin_call(&self) -> Option<NodesCall<'_>> {
         loop {
             // The count comes first, so that the next stage cannot miss this call.

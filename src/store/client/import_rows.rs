@@ -1,6 +1,6 @@
 //! Creates the rows of runs that began without the store (Rule 43).
 //!
-//! An import needs no request of its own, so it works with every ledger. A run's row begins as a
+//! An import needs no request of its own. A run's row begins as a
 //! *placeholder*: an enqueued run that is never due. The run's claim or end then completes it.
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use crate::store::{
     Work, Write,
 };
 
-/// The ledger's row under the name of an imported run.
+/// The store's row under the name of an imported run.
 pub(crate) enum RowFor {
     /// The run needs a new row, and nothing is in its way.
     Missing,
@@ -39,11 +39,7 @@ impl Client {
             Some(row) if row.run > run && has_ended => return Ok(RowFor::Taken),
             Some(row) if row.run < run && row.status.is_ended() && !is_pending(&row.note) => {}
             Some(row) if self.is_replaced(&row, run, is_return) => {
-                let retention = retention(None);
-                let cancel = match self.keeps_undos() {
-                    true => Action::CancelWithoutUndo { retention },
-                    false => Action::Cancel { retention },
-                };
+                let cancel = Action::CancelWithoutUndo { retention: retention(None) };
                 self.ask(Command::new(row.name, row.run, cancel)).await;
             }
             Some(_) => {

@@ -40,23 +40,18 @@ pub(super) struct Reads {
     counts: Batcher<(), Vec<Count>>,
     controls: Batcher<(), (u64, Controls)>,
     control_changes: Batcher<ControlChange, ()>,
-    bulk_actions: Batcher<(Filter, Action), Applied>,
     bulk_commands: Batcher<(Filter, Action), Applied>,
-    dismissals: Batcher<Vec<Summary>, Option<Applied>>,
-    retries: Batcher<(Summary, Checkpoint), Option<Applied>>,
+    dismissals: Batcher<Vec<Summary>, Applied>,
+    retries: Batcher<(Summary, Checkpoint), Applied>,
     samples: Batcher<(u32, u32), Vec<Sample>>,
 }
 
-/// A [`Batcher`] whose call needs a ledger.
-macro_rules! with_ledger {
-    ($max_batch:expr, |$ledger:ident, $requests:tt $(: $type:ty)?| $answers:expr) => {
-        Batcher::new($max_batch, |client, $requests $(: &[$type])?| {
-            Box::pin(async move {
-                match client.ledger() {
-                    Ok($ledger) => $answers,
-                    Err(error) => vec![Err(error)],
-                }
-            })
+/// A [`Batcher`] that sends one request at a time.
+macro_rules! singly {
+    (|$store:ident, $request:pat_param| $answer:expr) => {
+        Batcher::new(1, |client, requests| {
+            let ($store, $request) = (&client.store, &requests[0]);
+            Box::pin(async move { vec![$answer.await] })
         })
     };
 }
@@ -66,55 +61,43 @@ impl Default for Reads {
         Self {
             records: Batcher::new(BATCH, |client, names| client.store.read_many(names)),
             large_records: Batcher::for_large(|client, names| client.store.read_many(names)),
-            summaries: with_ledger!(BATCH, |ledger, names| ledger.describe_many(names).await),
-            signals: with_ledger!(BATCH, |ledger, runs| ledger.signals_many(runs).await),
-            checkpoints: with_ledger!(1, |ledger, runs| vec![
-                ledger.checkpoint(&runs[0].0, runs[0].1).await
-            ]),
-            prefixes: with_ledger!(BATCH, |ledger, runs| ledger.checkpoint_prefix_many(runs).await),
-            large_prefixes: Batcher::for_large(|client, runs| match client.ledger() {
-                Ok(ledger) => ledger.checkpoint_prefix_many(runs),
-                Err(error) => Box::pin(async { vec![Err(error)] }),
+            summaries: Batcher::new(BATCH, |client, names| client.store.describe_many(names)),
+            signals: Batcher::new(BATCH, |client, runs| client.store.signals_many(runs)),
+            checkpoints: singly!(|store, (name, run)| store.checkpoint(name, *run)),
+            prefixes: Batcher::new(BATCH, |client, runs| client.store.checkpoint_prefix_many(runs)),
+            large_prefixes: Batcher::for_large(|client, runs| {
+                client.store.checkpoint_prefix_many(runs)
             }),
-            commands: with_ledger!(1, |ledger, runs| vec![
-                ledger.commands(&runs[0].0, runs[0].1).await
-            ]),
-            sessions: with_ledger!(1, |ledger, _| vec![ledger.sessions().await]),
-            active: with_ledger!(1, |ledger, one| vec![
-                ledger.list_active(&one[0].0, &one[0].1).await
-            ]),
-            permits: with_ledger!(BATCH, |ledger, keys| {
-                let sent = Instant::now();
-                let answers = ledger.reserve_many(keys).await.into_iter();
-                answers.map(|answer| answer.map(|permits| (permits, sent))).collect()
+            commands: singly!(|store, (name, run)| store.commands(name, *run)),
+            sessions: singly!(|store, ()| store.sessions()),
+            active: singly!(|store, (sessions, filter)| store.list_active(sessions, filter)),
+            permits: Batcher::new(BATCH, |client, keys| {
+                Box::pin(async move {
+                    let sent = Instant::now();
+                    let answers = client.store.reserve_many(keys).await.into_iter();
+                    answers.map(|answer| answer.map(|permits| (permits, sent))).collect()
+                })
             }),
-            deferrals: with_ledger!(BATCH, |ledger, keys| {
-                vec![ledger.hold_back(keys).await; keys.len()]
+            deferrals: Batcher::new(BATCH, |client, keys| {
+                Box::pin(async move { vec![client.store.hold_back(keys).await; keys.len()] })
             }),
-            watches: Batcher::new(BATCH, |client, runs| match client.ledger() {
-                Ok(ledger) => ledger.watch(&client.session, runs),
-                Err(error) => Box::pin(async { vec![Err(error)] }),
-            }),
-            listings: with_ledger!(1, |ledger, filters| vec![ledger.list(&filters[0]).await]),
-            counts: with_ledger!(1, |ledger, _| vec![ledger.counts().await]),
-            controls: with_ledger!(1, |ledger, _| vec![ledger.controls().await]),
-            control_changes: with_ledger!(1, |ledger, one| vec![ledger.control(&one[0]).await])
-                .without_repeats(),
-            bulk_actions: with_ledger!(1, |ledger, one: (_, _)| vec![
-                ledger.apply_all(&one[0].0, &one[0].1).await
-            ])
-            .counting_changes(),
-            bulk_commands: with_ledger!(1, |ledger, one: (_, _)| vec![
-                ledger.command_all(&one[0].0, &one[0].1).await
-            ])
-            .counting_changes(),
-            dismissals: with_ledger!(1, |ledger, one: Vec<_>| vec![ledger.dismiss(&one[0]).await])
-                .counting_changes(),
-            retries: with_ledger!(1, |ledger, one: (_, _)| vec![
-                ledger.retry_from(&one[0].0, &one[0].1).await
-            ])
-            .counting_changes(),
-            samples: with_ledger!(1, |ledger, one| vec![ledger.samples(one[0].0, one[0].1).await]),
+            watches: Batcher::new(BATCH, |client, runs| client.store.watch(&client.session, runs)),
+            listings: singly!(|store, filter| store.list(filter)),
+            counts: singly!(|store, ()| store.counts()),
+            controls: singly!(|store, ()| store.controls()),
+            control_changes: Batcher::without_repeats(singly!(
+                |store, change| store.control(change)
+            )),
+            bulk_commands: Batcher::counting_changes(singly!(
+                |store, (filter, action)| store.command_all(filter, action)
+            )),
+            dismissals: Batcher::counting_changes(singly!(
+                |store, failures| store.dismiss(failures)
+            )),
+            retries: Batcher::counting_changes(singly!(
+                |store, (failure, checkpoint)| store.retry_from(failure, checkpoint)
+            )),
+            samples: singly!(|store, (first, minutes)| store.samples(*first, *minutes)),
         }
     }
 }
@@ -141,7 +124,6 @@ impl Client {
             reads.counts.serve(self),
             reads.controls.serve(self),
             reads.control_changes.serve(self),
-            reads.bulk_actions.serve(self),
             reads.bulk_commands.serve(self),
             reads.dismissals.serve(self),
             reads.retries.serve(self),
@@ -251,14 +233,6 @@ impl Client {
         self.reads.control_changes.ask(self, change.clone()).await
     }
 
-    pub(crate) async fn apply_all(
-        &self,
-        filter: &Filter,
-        action: &Action,
-    ) -> Result<Applied, StoreError> {
-        self.reads.bulk_actions.ask(self, (filter.clone(), action.clone())).await
-    }
-
     pub(crate) async fn command_all(
         &self,
         filter: &Filter,
@@ -267,7 +241,7 @@ impl Client {
         self.reads.bulk_commands.ask(self, (filter.clone(), action.clone())).await
     }
 
-    pub(crate) async fn dismiss(&self, runs: &[Summary]) -> Result<Option<Applied>, StoreError> {
+    pub(crate) async fn dismiss(&self, runs: &[Summary]) -> Result<Applied, StoreError> {
         self.reads.dismissals.ask(self, runs.to_vec()).await
     }
 
@@ -275,7 +249,7 @@ impl Client {
         &self,
         failure: &Summary,
         checkpoint: &Checkpoint,
-    ) -> Result<Option<Applied>, StoreError> {
+    ) -> Result<Applied, StoreError> {
         self.reads.retries.ask(self, (failure.clone(), checkpoint.clone())).await
     }
 

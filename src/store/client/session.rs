@@ -8,11 +8,11 @@ use uuid::Uuid;
 
 use super::{CALL_TIMEOUT, Caller, Client, SESSION_REQUESTS, START_CALL_TIMEOUT, patiently};
 use crate::rules::ids::{Kind, Name};
-use crate::store::{Assigned, Poll, Report, StoreError};
+use crate::store::{Poll, Polled, Report, StoreError};
 
 impl Client {
-    /// `claims` is as in `Ledger::assign_and_claim`.
-    pub(crate) async fn poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
+    /// `claims` is as in `Store::poll`.
+    pub(crate) async fn poll(&self, poll: &Poll, claims: &[usize]) -> Result<Polled, StoreError> {
         let _permit = self.session_permit().await?;
         self.send_poll(poll, claims).await
     }
@@ -37,17 +37,10 @@ impl Client {
         let _ = self.send_poll(&poll, &[]).await;
     }
 
-    async fn send_poll(&self, poll: &Poll, claims: &[usize]) -> Result<Assigned, StoreError> {
+    async fn send_poll(&self, poll: &Poll, claims: &[usize]) -> Result<Polled, StoreError> {
         let sent = self.clock.boot();
-        let polled = match self.store.ledger() {
-            Some(ledger) => {
-                let request = ledger.assign_and_claim(&self.session, &self.revision, poll, claims);
-                patiently(CALL_TIMEOUT, request).await
-            }
-            None => patiently(CALL_TIMEOUT, self.store.poll(&self.session, poll))
-                .await
-                .map(|polled| Assigned { polled, ..Assigned::default() }),
-        };
+        let request = self.store.poll(&self.session, &self.revision, poll, claims);
+        let polled = patiently(CALL_TIMEOUT, request).await;
         if let Ok(assigned) = &polled {
             self.store_clock.record(assigned.clock_us, sent, self.clock.boot());
             self.sleeper_news.report(assigned);
@@ -68,7 +61,7 @@ impl Client {
         &self,
         reports: &[(Name, Uuid, Option<Report>)],
     ) -> Result<Vec<Name>, StoreError> {
-        patiently(CALL_TIMEOUT, self.ledger()?.report(&self.session, reports)).await
+        patiently(CALL_TIMEOUT, self.store.report(&self.session, reports)).await
     }
 
     pub(crate) async fn admit(&self, cluster: &str) -> Result<(), StoreError> {
@@ -79,8 +72,7 @@ impl Client {
         &self,
         kinds: &[(Kind, Duration)],
     ) -> Result<(), StoreError> {
-        let Some(ledger) = self.store.ledger() else { return Ok(()) };
-        patiently(START_CALL_TIMEOUT, ledger.note_retentions(kinds)).await
+        patiently(START_CALL_TIMEOUT, self.store.note_retentions(kinds)).await
     }
 
     pub(crate) async fn announce(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tokio::sync::watch;
 
 use crate::rules::ids::Name;
-use crate::store::Assigned;
+use crate::store::Polled;
 
 /// Further names are dropped. The next review of all sleepers finds their signals.
 const MAX_UNAWAITED: usize = 10_000;
@@ -14,14 +14,14 @@ const MAX_UNAWAITED: usize = 10_000;
 pub(crate) struct SleeperNews {
     /// The sessions of the last beat. A deploy changes them.
     pub(crate) sessions: watch::Sender<BTreeSet<String>>,
-    /// See [`Assigned::unawaited`].
+    /// See [`Polled::unawaited`].
     pub(crate) unawaited: watch::Sender<BTreeSet<Name>>,
 }
 
 impl SleeperNews {
-    pub(super) fn report(&self, assigned: &Assigned) {
-        if !assigned.polled.beats.is_empty() {
-            let now = BTreeSet::from_iter(assigned.polled.beats.iter().map(|(it, _)| it.clone()));
+    pub(super) fn report(&self, assigned: &Polled) {
+        if !assigned.beats.is_empty() {
+            let now = BTreeSet::from_iter(assigned.beats.iter().map(|(it, _)| it.clone()));
             self.sessions.send_if_modified(|before| std::mem::replace(before, now) != *before);
         }
         self.unawaited.send_if_modified(|names| {

@@ -25,10 +25,9 @@ impl Client {
         let (mut backoff, mut factor) = (FAILURE_BACKOFF, 1);
         loop {
             let mut batch = self.take_batch(lane);
-            // The write that failed last may have been abandoned. An empty call tells whether a
-            // ledger commits again.
-            let probes =
-                self.has_ledger() && self.health.borrow().troubles[caller as usize].is_some();
+            // The write that failed last may have been abandoned. An empty call tells whether the
+            // store commits again.
+            let probes = self.health.borrow().troubles[caller as usize].is_some();
             if batch.is_empty() && !probes {
                 self.note(caller, None);
                 self.await_turn(lane).await;
@@ -96,11 +95,11 @@ impl Client {
             }
         }
         if !writes.is_empty() {
-            let answers = self.store.write_as(&self.session, &self.revision, &writes).await?;
+            let answers = self.store.write(&self.session, &self.revision, &writes).await?;
             *written = one_each(answers, &writes)?;
         }
         if !commands.is_empty() || batch.is_empty() {
-            let answers = self.ledger()?.apply(&self.session, &commands).await?;
+            let answers = self.store.apply(&self.session, &commands).await?;
             *applied = one_each(Written::new(answers), &commands)?;
         }
         Ok(())
@@ -110,14 +109,14 @@ impl Client {
 /// Returns an answer for each request, which is `Busy` if its call has failed. Notes in the
 /// requests what else the store has said about them.
 fn answers_to(batch: &mut [Pending], [written, applied]: [Written; 2], call: &Call) -> Vec<Answer> {
-    let Written { answers, suspects, evidence } = written;
+    let Written { answers, suspects } = written;
     let (mut written, mut applied) = (answers.into_iter(), applied.answers.into_iter());
     let answer = |pending: &mut Pending| {
         let name = pending.request.name();
         if let Some(suspect) = &pending.suspect
-            && let Some(at) = suspects.iter().position(|it| it == name)
+            && let Some((_, crashes)) = suspects.iter().find(|it| it.0 == *name)
         {
-            let _ = suspect.set(evidence.get(at).copied().unwrap_or_default());
+            let _ = suspect.set(*crashes);
         }
         pending.answer_bytes = call.deferred_bytes(name).or(pending.answer_bytes);
         match pending.request {

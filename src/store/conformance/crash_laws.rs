@@ -1,20 +1,17 @@
-//! The laws of a ledger that overrides [`Store::write_as`]: revisions and waits.
+//! The laws of crashes and quarantines: revisions and waits.
 
 use super::laws::{Checked, RUN, expect, keep};
 use super::ledger_laws::Case;
-use crate::store::{Action, Answer, Held, Ledger, MAX_DEATHS, Poll, Status, Store, Write, Written};
+use crate::store::{Action, Answer, Held, MAX_DEATHS, Poll, Status, Store, Write, Written};
 
-pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    let task = |kind| Case::new(store, ledger, kind).map(|case| Crashing { case, lives: 0 });
+pub(super) async fn check(store: &dyn Store) -> Checked {
+    let task = |kind| Case::new(store, kind).map(|case| Crashing { case, lives: 0 });
     let mut probe = task("suspect")?;
     probe.crash("old", 2).await?;
-    // A store that names no suspects has the default `write_as`.
-    if probe.start("old").await?.suspects.is_empty() {
-        return Ok(());
-    }
+    expect("two crashes make a suspect", probe.start("old").await?.suspects.len(), 1)?;
     another_revision_ends_a_quarantine(task("revision")?).await?;
     fix_after_the_last_crash_is_not_quarantined(task("fix")?).await?;
-    quarantine_of_an_older_release_outlasts_the_upgrade(task("unnamed")?).await?;
+    quarantine_without_a_revision_outlasts_the_upgrade(task("unnamed")?).await?;
     another_revision_ends_no_pause(task("pause-first")?, true).await?;
     another_revision_ends_no_pause(task("pause-last")?, false).await?;
     wait_for_a_turn_keeps_the_count(task("turns")?).await?;
@@ -39,7 +36,7 @@ async fn fix_after_the_last_crash_is_not_quarantined(mut task: Crashing<'_>) -> 
     task.expect("crashes count against the revision that crashed", "new", Status::Active).await
 }
 
-async fn quarantine_of_an_older_release_outlasts_the_upgrade(mut task: Crashing<'_>) -> Checked {
+async fn quarantine_without_a_revision_outlasts_the_upgrade(mut task: Crashing<'_>) -> Checked {
     task.crash("", 1).await?;
     task.case.apply("t", Action::Quarantine("poison".into())).await?;
     task.expect("an upgrade ends no quarantine", "upgraded", Status::Quarantined).await?;
@@ -74,11 +71,11 @@ async fn crash_during_a_wait_does_not_count(mut task: Crashing<'_>) -> Checked {
 
 async fn wait_for_a_turn_keeps_the_count(mut task: Crashing<'_>) -> Checked {
     task.crash("old", 2).await?;
-    task.case.ledger.assign(&task.session(), &Poll { beat: true, ..Poll::default() }).await?;
+    task.case.store.poll(&task.session(), "", &Poll { beat: true, ..Poll::default() }, &[]).await?;
     for (crashes, gets_turn) in [(2, false), (2, true), (3, false)] {
-        let Written { answers, evidence, .. } = task.start("old").await?;
-        let ([Answer::HoldsFrom(epoch, _)], [suspect]) = (&answers[..], &evidence[..]) else {
-            return expect("a store gives evidence always or never", task.lives, 3);
+        let Written { answers, suspects } = task.start("old").await?;
+        let ([Answer::HoldsFrom(epoch, _)], [(_, suspect)]) = (&answers[..], &suspects[..]) else {
+            return expect("the claim of a suspect is granted, and names it", false, true);
         };
         expect("only a crash during a turn counts", suspect.crashes, crashes)?;
         expect("an eviction measures the lifetime", suspect.lived.is_some(), true)?;
@@ -105,11 +102,11 @@ impl Crashing<'_> {
     /// Crashes the last cluster, and claims the task for a new one.
     async fn start(&mut self, revision: &str) -> Checked<Written> {
         let evict = Poll { evict: vec![self.session()], ..Poll::default() };
-        self.case.ledger.assign("a", &evict).await?;
+        self.case.store.poll("a", "", &evict, &[]).await?;
         self.lives += 1;
         let write =
             Write { name: self.case.bench.name("t")?, run: RUN, change: self.case.fresh_claim() };
-        Ok(self.case.store.write_as(&self.session(), revision, &[write]).await?)
+        Ok(self.case.store.write(&self.session(), revision, &[write]).await?)
     }
 
     async fn run(&mut self, revision: &str) -> Checked<Held> {

@@ -18,7 +18,6 @@ use crate::store::{
     State, StoredSignal, Work,
 };
 
-const NAMES: u32 = 6;
 /// Two unrelated tasks, and the descendants of the first task's runs with the tags 0 and 1.
 const FAMILY: [&str; 7] = [
     "p",
@@ -35,38 +34,22 @@ pub(super) struct Dice {
     rng: SmallRng,
     /// In each name, kind and key, so that seeds share a store without meeting.
     seed: String,
-    has_ledger: bool,
-    pub(super) has_versions: bool,
 }
 
 impl Dice {
-    pub(super) fn new(seed: u64, has_ledger: bool, has_versions: bool) -> Self {
-        let rng = SmallRng::seed_from_u64(seed);
-        Self {
-            rng,
-            seed: format!("{seed}{}", if has_ledger { "L" } else { "" }),
-            has_ledger,
-            has_versions,
-        }
+    pub(super) fn new(seed: u64) -> Self {
+        Self { rng: SmallRng::seed_from_u64(seed), seed: seed.to_string() }
     }
 
     pub(super) fn name(&mut self) -> Result<Name, Violation> {
-        let last = if self.has_ledger {
-            self.pick(FAMILY).to_owned()
-        } else {
-            self.below(NAMES).to_string()
-        };
+        let last = self.pick(FAMILY);
         Ok(Name::new(format!("{}/{last}", self.seed))?)
     }
 
     /// Returns an id that is mostly greater than those of earlier requests.
     pub(super) fn run(&mut self, request: usize) -> Uuid {
         let time = request as u128 + u128::from(self.below(50));
-        Uuid::from_u128(if self.has_ledger {
-            time << 80 | u128::from(self.below(4) / 3)
-        } else {
-            time
-        })
+        Uuid::from_u128(time << 80 | u128::from(self.below(4) / 3))
     }
 
     pub(super) fn action(&mut self, held: Option<Held>) -> Result<Action, Violation> {
@@ -98,7 +81,7 @@ impl Dice {
 
     /// Returns a command with a version that is below or above any time, or none.
     pub(super) fn versioned(&mut self) -> Option<(Action, u64)> {
-        (self.has_versions && self.below(3) == 0).then(|| {
+        (self.below(3) == 0).then(|| {
             let actions = [Action::Pause, Action::Pause, Action::Resume, Action::Resume];
             let action = self.rarely(|_| Action::Cancel { retention: HOUR });
             let version = self.pick([1, 1, 1, ABOVE_ANY_TIME]) + u64::from(self.below(20));
@@ -144,8 +127,8 @@ impl Dice {
             until_ms: self.rarely(Self::time),
             sleeping: self.rarely(|dice| dice.below(2) == 0),
             ignores_total: false,
-            with_active: self.has_versions && self.below(2) == 0,
-            with_parents: self.has_versions && self.below(2) == 0,
+            with_active: self.below(2) == 0,
+            with_parents: self.below(2) == 0,
             without_dismissed: false,
             failed_only_with_undos: false,
             without_queued: self.below(6) == 0,
@@ -161,11 +144,6 @@ impl Dice {
     /// Returns a time among those of the ids, or after all ends.
     fn time(&mut self) -> u64 {
         self.pick([0, 100, 200, 300, 1000, u64::MAX])
-    }
-
-    /// Without a ledger, a seed must yield the requests that it yielded in earlier releases.
-    fn limit_max(&mut self) -> u32 {
-        if self.has_ledger { self.pick([1, 1, 2, u32::MAX]) } else { 1 }
     }
 
     fn key(&self) -> Result<Name, Violation> {
@@ -229,9 +207,9 @@ impl Dice {
             0..5 => {
                 let mut how = Enqueue::default().priority(self.below(3) as i32 - 1);
                 if self.below(3) > 0 {
-                    how = how.limit(self.key()?.as_str(), self.limit_max())?;
+                    how = how.limit(self.key()?.as_str(), self.pick([1, 1, 2, u32::MAX]))?;
                 }
-                if self.has_ledger && self.below(2) == 0 {
+                if self.below(2) == 0 {
                     return Ok(Change::Enqueue(work, how.follow_up()));
                 }
                 Change::Enqueue(work, Enqueue { again: self.below(4) > 0, ..how })

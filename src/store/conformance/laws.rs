@@ -61,7 +61,7 @@ async fn one_owner_at_a_time(bench: &Bench<'_>) -> Checked {
         expect("an end stands", bench.write("z", "t", end(new)).await?, ended)?;
     }
 
-    bench.store.poll("z", &Poll { beat: true, ..Poll::default() }).await?;
+    bench.store.poll("z", "", &Poll { beat: true, ..Poll::default() }, &[]).await?;
     expect("an end goes after its retention", bench.stage("t").await?, None)?;
     let later = bench.claim("a", "t", None).await?;
     expect("epochs rise past a deleted record", later.is_some_and(|held| held.epoch > epoch), true)
@@ -70,7 +70,8 @@ async fn one_owner_at_a_time(bench: &Bench<'_>) -> Checked {
 async fn runs_outlive_their_assignee(bench: &Bench<'_>) -> Checked {
     bench.claim("gone", "t", None).await?;
     expect("a kept run is given to nobody", bench.take("b", 9, &[]).await?, vec![])?;
-    let beats = bench.store.poll("b", &Poll { beat: true, ..Poll::default() }).await?.beats;
+    let beats =
+        bench.store.poll("b", "", &Poll { beat: true, ..Poll::default() }, &[]).await?.beats;
     expect("a keeper that never beat is listed", beats.contains(&("gone".into(), 0)), true)?;
     expect(
         "an eviction frees its runs",
@@ -157,7 +158,7 @@ impl<'a> Bench<'a> {
     ) -> Checked<Answer> {
         let write = [Write { name: self.name(name)?, run, change }];
         for _ in 0..1000 {
-            match self.store.write(session, &write).await?.pop() {
+            match self.store.write(session, "", &write).await?.answers.pop() {
                 Some(Answer::Busy) => {}
                 answer => return answer.ok_or_else(|| Violation("a write has no answer".into())),
             }
@@ -192,7 +193,7 @@ impl<'a> Bench<'a> {
             (evict.iter().map(|&of| of.into()).collect(), vec![(self.work.kind.clone(), capacity)]);
         let polled = self
             .store
-            .poll(session, &Poll { evict, room: capacity, kinds, ..Poll::default() })
+            .poll(session, "", &Poll { evict, room: capacity, kinds, ..Poll::default() }, &[])
             .await?;
         Ok(polled.runs.into_iter().map(|(name, ..)| name).collect())
     }

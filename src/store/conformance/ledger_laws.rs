@@ -1,4 +1,4 @@
-//! The laws of a ledger that nodes rely on, stated without the model.
+//! The laws of sleeps, children, cancels, follow-ups, retries and signals, stated without the model.
 
 use std::time::Duration;
 
@@ -9,16 +9,15 @@ use super::Violation;
 use super::laws::{Bench, Checked, RUN, checkpoint, end, expect, keep};
 use crate::rules::ids::Name;
 use crate::store::{
-    Action, Answer, Assigned, Change, Claim, Command, End, Enqueue, Held, INBOX_FULL, Ledger,
-    MAX_DEATHS, MAX_INBOX_BYTES, MAX_PAYLOAD, Offer, Poll, Sleep, Stage, Status, Store,
-    StoredSignal, Work,
+    Action, Answer, Change, Claim, Command, End, Enqueue, Held, MAX_DEATHS, MAX_INBOX_BYTES,
+    MAX_PAYLOAD, Offer, Poll, Polled, Sleep, Stage, Status, Store, StoredSignal, Work,
 };
 
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
 pub(super) const CANCEL: Action = Action::Cancel { retention: HOUR };
 
-pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    let case = |kind| Case::new(store, ledger, kind);
+pub(super) async fn check(store: &dyn Store) -> Checked {
+    let case = |kind| Case::new(store, kind);
     sleeper_keeps_its_limit_and_wakes_first(&case("sleep")?).await?;
     full_session_gets_only_due_sleepers(&case("full")?).await?;
     children_come_first_and_outlive_their_retention(&case("children")?).await?;
@@ -26,11 +25,11 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     follow_up_starts_after_the_end(&case("follow")?).await?;
     retry_waits_for_the_limit(&case("retry")?).await?;
     poison_task_is_quarantined(&case("poison")?).await?;
-    super::crash_laws::check(store, ledger).await?;
+    super::crash_laws::check(store).await?;
     repeated_claim_gets_the_same_answer(&case("repeat")?).await?;
     signal_reaches_its_assignee_or_wakes_its_sleeper(&case("signal")?).await?;
     inbox_is_bounded(&case("inbox")?).await?;
-    super::signal_laws::check(store, ledger).await?;
+    super::signal_laws::check(store).await?;
     large_arguments_are_read_separately(&case("large")?).await
 }
 
@@ -68,7 +67,7 @@ async fn inbox_is_bounded(case: &Case<'_>) -> Checked {
             &stored,
         )?;
     }
-    expect("a full inbox refuses", case.apply("t", signal(-1, "s", 1)?).await?, INBOX_FULL)?;
+    expect("a full inbox refuses", case.apply("t", signal(-1, "s", 1)?).await?, Answer::InboxFull)?;
     case.apply("t", Action::Consume(vec![0])).await?;
     for id in [0, -1, -1] {
         expect(
@@ -78,7 +77,7 @@ async fn inbox_is_bounded(case: &Case<'_>) -> Checked {
         )?;
     }
     let known = Vec::from_iter(2..fit as i64);
-    let unread = case.ledger.signals(&case.bench.name("t")?, RUN, &known).await?;
+    let unread = case.store.signals(&case.bench.name("t")?, RUN, &known).await?;
     expect("a repeated signal is ignored", unread.iter().map(|it| it.id).collect(), vec![1, -1])
 }
 
@@ -112,7 +111,7 @@ async fn sleeper_keeps_its_limit_and_wakes_first(case: &Case<'_>) -> Checked {
             Answer::Holds(held.epoch),
         )?;
     }
-    let polled = case.assign(9).await?.polled;
+    let polled = case.assign(9).await?;
     expect("a sleeper counts against its limit", polled.runs, vec![])?;
     expect("a poll names the next wake time", polled.next.is_some_and(|next| next <= HOUR), true)?;
     case.enqueue("urgent", &Enqueue::default().priority(9)).await?;
@@ -136,10 +135,10 @@ async fn full_session_gets_only_due_sleepers(case: &Case<'_>) -> Checked {
     }
     case.enqueue("new", &Enqueue::default()).await?;
     let (assigned, due) = (case.assign(0).await?, vec![case.bench.name("due")?]);
-    let names: Vec<_> = assigned.polled.runs.into_iter().map(|(name, ..)| name).collect();
+    let names: Vec<_> = assigned.runs.into_iter().map(|(name, ..)| name).collect();
     expect("a full session gets only due sleepers", names, due.clone())?;
     expect("a woken run is marked", assigned.woken, due)?;
-    expect("a full session learns the next wake time", assigned.polled.next.is_some(), true)
+    expect("a full session learns the next wake time", assigned.next.is_some(), true)
 }
 
 async fn children_come_first_and_outlive_their_retention(case: &Case<'_>) -> Checked {
@@ -156,7 +155,7 @@ async fn children_come_first_and_outlive_their_retention(case: &Case<'_>) -> Che
         if parent_fails {
             case.bench.write("a", "p", failure(parent)).await?;
         }
-        case.ledger.assign("a", &Poll { beat: true, ..Poll::default() }).await?;
+        case.store.poll("a", "", &Poll { beat: true, ..Poll::default() }, &[]).await?;
         expect(
             &format!("{law} keeps its child's result"),
             case.status(child).await?,
@@ -206,13 +205,13 @@ async fn follow_up_starts_after_the_end(case: &Case<'_>) -> Checked {
     expect("a follow-up is joined", case.enqueue_next("t", follow_up.clone()).await?, next)?;
     case.expect_taken("a follow-up waits for the end", 9, &[]).await?;
     let ended = case.bench.write("a", "t", end(held)).await?;
-    let runs = case.assign(9).await?.polled.runs;
+    let runs = case.assign(9).await?.runs;
     expect("a follow-up starts after the end", runs.first().map(|run| run.1), Some(next))?;
     expect("a repeated end stands", case.bench.write("a", "t", end(held)).await?, ended)?;
 
     let held = case.claim("u").await?;
     let next = case.enqueue_next("u", follow_up).await?;
-    case.ledger.apply("a", &[Command::new(case.bench.name("u")?, next, CANCEL)]).await?;
+    case.store.apply("a", &[Command::new(case.bench.name("u")?, next, CANCEL)]).await?;
     case.bench.write("a", "u", end(held)).await?;
     case.expect_taken("a follow-up can be cancelled", 9, &[]).await
 }
@@ -238,9 +237,9 @@ async fn poison_task_is_quarantined(case: &Case<'_>) -> Checked {
     for life in 0..=MAX_DEATHS {
         let session = format!("poison/{life}");
         case.bench.write(&session, "t", case.fresh_claim()).await?;
-        case.ledger.assign("a", &Poll { evict: vec![session], ..Poll::default() }).await?;
+        case.store.poll("a", "", &Poll { evict: vec![session], ..Poll::default() }, &[]).await?;
     }
-    let summary = case.ledger.describe(&case.bench.name("t")?).await?;
+    let summary = case.store.describe(&case.bench.name("t")?).await?;
     let found = summary.map(|summary| (summary.status, summary.note.is_empty()));
     expect("crashes quarantine a run, with a note", found, Some((Status::Quarantined, false)))?;
     case.claim("t").await?;
@@ -251,8 +250,7 @@ async fn large_arguments_are_read_separately(case: &Case<'_>) -> Checked {
     let large = Bytes::from(vec![7; MAX_PAYLOAD]);
     let work = Work { args: large.clone(), ..case.bench.work.clone() };
     case.bench.write("a", "t", Change::Enqueue(work.clone(), Enqueue::default())).await?;
-    expect("a plain poll skips large arguments", case.bench.take("a", 9, &[]).await?, vec![])?;
-    let runs = case.assign(9).await?.polled.runs;
+    let runs = case.assign(9).await?.runs;
     expect(
         "an assignment omits large arguments",
         runs.first().map(|run| run.2.args.len()),
@@ -279,12 +277,11 @@ pub(super) fn failure(held: Held) -> Change {
 pub(super) struct Case<'a> {
     pub(super) bench: Bench<'a>,
     pub(super) store: &'a dyn Store,
-    pub(super) ledger: &'a dyn Ledger,
 }
 
 impl<'a> Case<'a> {
-    pub(super) fn new(store: &'a dyn Store, ledger: &'a dyn Ledger, kind: &str) -> Checked<Self> {
-        Ok(Self { bench: Bench::new(store, kind)?, store, ledger })
+    pub(super) fn new(store: &'a dyn Store, kind: &str) -> Checked<Self> {
+        Ok(Self { bench: Bench::new(store, kind)?, store })
     }
 
     pub(super) async fn enqueue(&self, name: &str, how: &Enqueue) -> Checked<Answer> {
@@ -323,14 +320,16 @@ impl<'a> Case<'a> {
         action: Action,
     ) -> Checked<Answer> {
         let command = Command::new(self.bench.name(name)?, RUN, action);
-        let answer = self.ledger.apply(session, &[command]).await?.pop();
+        let answer = self.store.apply(session, &[command]).await?.pop();
         answer.ok_or_else(|| Violation("a command has no answer".into()))
     }
 
-    pub(super) async fn assign(&self, capacity: usize) -> Checked<Assigned> {
+    pub(super) async fn assign(&self, capacity: usize) -> Checked<Polled> {
         let kinds = vec![(self.bench.work.kind.clone(), capacity)];
-        let mut assigned =
-            self.ledger.assign("a", &Poll { room: capacity, kinds, ..Poll::default() }).await?;
+        let mut assigned = self
+            .store
+            .poll("a", "", &Poll { room: capacity, kinds, ..Poll::default() }, &[])
+            .await?;
         assigned
             .cancelled
             .retain(|(name, _)| name.as_str().starts_with(self.bench.work.kind.as_str()));
@@ -338,12 +337,12 @@ impl<'a> Case<'a> {
     }
 
     pub(super) async fn expect_taken(&self, law: &str, capacity: usize, names: &[&str]) -> Checked {
-        let taken = self.assign(capacity).await?.polled.runs.into_iter().map(|(name, ..)| name);
+        let taken = self.assign(capacity).await?.runs.into_iter().map(|(name, ..)| name);
         let names: Checked<Vec<_>> = names.iter().map(|name| self.bench.name(name)).collect();
         expect(law, taken.collect(), names?)
     }
 
     pub(super) async fn status(&self, name: &str) -> Checked<Option<Status>> {
-        Ok(self.ledger.describe(&self.bench.name(name)?).await?.map(|summary| summary.status))
+        Ok(self.store.describe(&self.bench.name(name)?).await?.map(|summary| summary.status))
     }
 }

@@ -1,6 +1,7 @@
 //! Sends the same random requests to a store and to the model, and compares the answers.
 
 use std::collections::BTreeMap;
+use std::slice;
 
 use super::Violation;
 use super::dice::{ABOVE_ANY_TIME, Dice};
@@ -8,7 +9,7 @@ use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::store::versions::{FIRST_TIMED, command_of};
 use crate::store::{
-    Action, Answer, Change, Command, ControlChange, Filter, Held, Ledger, MemoryStore, Poll, State,
+    Action, Answer, Change, Command, ControlChange, Filter, Held, MemoryStore, Poll, Polled, State,
     Status, Store, Summary, Write,
 };
 
@@ -20,20 +21,13 @@ enum Request {
     Command(Command),
     Poll(Poll),
     List(Filter),
-    ApplyAll(Filter, Action),
     CommandAll(Filter, Action),
     Control(ControlChange),
 }
 
-pub(super) async fn compare(
-    store: &dyn Store,
-    ledger: Option<&dyn Ledger>,
-    seed: u64,
-) -> Result<(), Violation> {
+pub(super) async fn compare(store: &dyn Store, seed: u64) -> Result<(), Violation> {
     let (model, mut epochs) = (MemoryStore::default(), Epochs::default());
-    let mut dice = Dice::new(seed, ledger.is_some(), ledger.is_some_and(Ledger::versions_commands));
-    let sides =
-        [Side { store, ledger }, Side { store: &model, ledger: ledger.map(|_| &model as _) }];
+    let mut dice = Dice::new(seed);
     // The last successful claim of each name: its session, and its right in the store.
     let mut claims = BTreeMap::<Name, (String, Held)>::new();
     for number in 0..REQUESTS {
@@ -41,15 +35,12 @@ pub(super) async fn compare(
         // Mostly the run that the record has: requests of any other are all refused.
         let known = model.read(&name).await?.map(|record| record.run).filter(|_| dice.below(5) > 0);
         let run = known.unwrap_or_else(|| dice.run(number));
-        let request = match dice.below(if ledger.is_some() { 11 } else { 6 }) {
+        let request = match dice.below(11) {
             0 => Request::Poll(dice.poll()?),
             1..6 => Request::Write(Write { name: name.clone(), run, change: dice.change()? }),
             6 => Request::List(dice.filter()?),
             7 if dice.below(3) == 0 => Request::Control(dice.control()?),
-            7 if dice.has_versions && dice.below(2) == 0 => {
-                Request::CommandAll(dice.filter()?, dice.bulk_action())
-            }
-            7 => Request::ApplyAll(dice.filter()?, dice.bulk_action()),
+            7 => Request::CommandAll(dice.filter()?, dice.bulk_action()),
             _ => {
                 let claim = claims.get(&name);
                 session = claim.map_or(session, |(by, _)| by.clone());
@@ -60,18 +51,10 @@ pub(super) async fn compare(
                 Request::Command(Command { version, ..Command::new(name.clone(), run, action) })
             }
         };
-        // In 0.2.0 such a claim holds the run at once. A ledger of that time may stay as it is.
-        if matches!(request, Request::Write(Write { change: Change::Claim(_), .. }))
-            && !dice.has_versions
-            && model.sleeps_under_another(&session, &name)
-        {
-            continue;
-        }
-        // A ledger may leave it to the nodes to cancel the descendants of a failed run.
+        // A store may leave it to the nodes to cancel the descendants of a failed run.
         let cancels = |parent: &Name| match &request {
             Request::Command(Command { action: Action::Cancel { .. }, .. }) => *parent == name,
-            Request::ApplyAll(filter, Action::Cancel { .. })
-            | Request::CommandAll(filter, Action::Cancel { .. }) => {
+            Request::CommandAll(filter, Action::Cancel { .. }) => {
                 parent.as_str().starts_with(&filter.prefix)
             }
             _ => false,
@@ -81,18 +64,13 @@ pub(super) async fn compare(
         if model.list(&parents).await?.runs.iter().any(|it| cancels(&it.name)) {
             continue;
         }
-        let (mut answer, found) = sides[0].ask(&session, &request, &name, &dice).await?;
+        let (mut answer, found) = ask(store, &session, &request, &name, &dice).await?;
         let (models, expected) =
-            sides[1].ask(&session, &epochs.for_model(&request), &name, &dice).await?;
+            ask(&model, &session, &epochs.for_model(&request), &name, &dice).await?;
         if let Request::Write(Write { change: Change::Claim(claim), .. }) = &request
             && let Some(Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _)) = answer
         {
-            let right = (session.clone(), Held { lease: claim.lease, epoch });
-            let is_repeated = claims.insert(name, right.clone()) == Some(right);
-            // Only a ledger must remember that it has accepted the offer.
-            if is_repeated && ledger.is_none() && matches!(models, Some(Answer::Holds(_))) {
-                answer = Some(Answer::Holds(epoch));
-            }
+            claims.insert(name, (session.clone(), Held { lease: claim.lease, epoch }));
         }
         if let (Some(answer), Some(models)) = (&mut answer, &models) {
             epochs.translate(answer, models);
@@ -104,106 +82,75 @@ pub(super) async fn compare(
         }
     }
     // The pauses of many seeds would exceed the store's limit.
-    if let Some(ledger) = ledger {
-        for target in dice.targets()? {
-            ledger.control(&ControlChange::Resume(target)).await?;
-        }
+    for target in dice.targets()? {
+        store.control(&ControlChange::Resume(target)).await?;
     }
     Ok(())
 }
 
-/// The store or the model.
-struct Side<'a> {
-    store: &'a dyn Store,
-    ledger: Option<&'a dyn Ledger>,
+/// Returns the answer to a write or a command, and as a text all else that must be the same.
+async fn ask(
+    store: &dyn Store,
+    session: &str,
+    request: &Request,
+    name: &Name,
+    dice: &Dice,
+) -> Result<(Option<Answer>, String), Violation> {
+    let answers = match request {
+        Request::Write(write) => store.write(session, "", slice::from_ref(write)).await?.answers,
+        Request::Command(command) => store.apply(session, slice::from_ref(command)).await?,
+        Request::Poll(poll) => return Ok((None, polled(store, session, poll).await?)),
+        Request::List(filter) => {
+            let (listing, mut counts) = (store.list(filter).await?, store.counts().await?);
+            let kind = dice.kind()?;
+            counts.retain(|count| count.kind == kind);
+            counts.sort_by_key(|count| count.state);
+            // One is an estimate, and the other depends on the store's clock.
+            for count in &mut counts {
+                (count.blocked, count.due_since_ms) = (0, count.due_since_ms.and(Some(0)));
+            }
+            let runs: Vec<_> = listing.runs.into_iter().map(timeless).collect();
+            return Ok((None, format!("{runs:?} of {}, {counts:?}", listing.total)));
+        }
+        Request::CommandAll(filter, action) => {
+            return Ok((None, format!("{:?}", store.command_all(filter, action).await?)));
+        }
+        Request::Control(change) => {
+            store.control(change).await?;
+            Vec::new()
+        }
+    };
+    let (record, summary) = (store.read(name).await?, store.describe(name).await?.map(timeless));
+    let run = summary.as_ref().map(|it| it.run).unwrap_or_default();
+    let (signals, state) =
+        (store.signals(name, run, &[3]).await?, store.checkpoint(name, run).await?);
+    let then =
+        format!("{} answers, then {record:?}, {summary:?}, {signals:?}, {state:?}", answers.len());
+    Ok((answers.into_iter().next(), then))
 }
 
-impl Side<'_> {
-    /// Returns the answer to a write or a command, and as a text all else that must be the same.
-    async fn ask(
-        &self,
-        session: &str,
-        request: &Request,
-        name: &Name,
-        dice: &Dice,
-    ) -> Result<(Option<Answer>, String), Violation> {
-        let answers = match (request, self.ledger) {
-            (Request::Write(write), _) => {
-                self.store.write(session, std::slice::from_ref(write)).await?
-            }
-            (Request::Command(command), Some(ledger)) => {
-                ledger.apply(session, std::slice::from_ref(command)).await?
-            }
-            (Request::Poll(poll), _) => return Ok((None, self.poll(session, poll).await?)),
-            (Request::List(filter), Some(ledger)) => {
-                let (listing, mut counts) = (ledger.list(filter).await?, ledger.counts().await?);
-                let (runs, kind) =
-                    (listing.runs.into_iter().map(|it| timeless(it, dice)), dice.kind()?);
-                counts.retain(|count| count.kind == kind);
-                counts.sort_by_key(|count| count.state);
-                // One is an estimate, and the other depends on the store's clock.
-                for count in &mut counts {
-                    (count.blocked, count.due_since_ms) = (0, count.due_since_ms.and(Some(0)));
-                }
-                let runs: Vec<_> = runs.collect();
-                return Ok((None, format!("{runs:?} of {}, {counts:?}", listing.total)));
-            }
-            (Request::ApplyAll(filter, action), Some(ledger)) => {
-                return Ok((None, format!("{:?}", ledger.apply_all(filter, action).await?)));
-            }
-            (Request::CommandAll(filter, action), Some(ledger)) => {
-                return Ok((None, format!("{:?}", ledger.command_all(filter, action).await?)));
-            }
-            (Request::Control(change), Some(ledger)) => {
-                ledger.control(change).await?;
-                Vec::new()
-            }
-            (_, None) => Vec::new(),
-        };
-        let mut then =
-            format!("{} answers, then {:?}", answers.len(), self.store.read(name).await?);
-        if let Some(ledger) = self.ledger {
-            let summary = ledger.describe(name).await?.map(|it| timeless(it, dice));
-            let run = summary.as_ref().map(|it| it.run).unwrap_or_default();
-            let (signals, state) =
-                (ledger.signals(name, run, &[3]).await?, ledger.checkpoint(name, run).await?);
-            then += &format!(", {summary:?}, {signals:?}, {state:?}");
-        }
-        Ok((answers.into_iter().next(), then))
-    }
-
-    /// A store may assign unassigned runs in any order, so each poll has capacity for all of them.
-    async fn poll(&self, session: &str, poll: &Poll) -> Result<String, Violation> {
-        let (mut admitted, mut commands) = (BTreeMap::new(), BTreeMap::new());
-        let (mut runs, mut retried, mut cancelled) = match self.ledger {
-            Some(ledger) => {
-                let assigned = ledger.assign(session, poll).await?;
-                for ((name, ..), it) in assigned.polled.runs.iter().zip(assigned.admitted) {
-                    admitted.insert(name.clone(), (it.key, it.waited.is_some()));
-                }
-                for Command { name, run, action, version } in assigned.commands {
-                    commands
-                        .insert(name, (run, command_of(&action), version.map(timeless_version)));
-                }
-                (assigned.polled.runs, assigned.retried, assigned.cancelled)
-            }
-            None => (self.store.poll(session, poll).await?.runs, Vec::new(), Vec::new()),
-        };
-        runs.sort_by(|a, b| a.0.cmp(&b.0));
-        retried.sort();
-        cancelled.sort();
-        Ok(format!(
-            "{runs:?}, {admitted:?}, retried {retried:?}, cancelled {cancelled:?}, {commands:?}"
-        ))
-    }
+/// A store may assign unassigned runs in any order, so each poll has capacity for all of them.
+async fn polled(store: &dyn Store, session: &str, poll: &Poll) -> Result<String, Violation> {
+    let Polled { mut runs, mut retried, mut cancelled, admitted, commands, .. } =
+        store.poll(session, "", poll, &[]).await?;
+    let admitted: BTreeMap<_, _> = (runs.iter().zip(admitted))
+        .map(|((name, ..), it)| (name.clone(), (it.key, it.waited.is_some())))
+        .collect();
+    let commands: BTreeMap<_, _> = (commands.into_iter())
+        .map(|it| (it.name, (it.run, command_of(&it.action), it.version.map(timeless_version))))
+        .collect();
+    runs.sort_by(|a, b| a.0.cmp(&b.0));
+    retried.sort();
+    cancelled.sort();
+    Ok(format!(
+        "{runs:?}, {admitted:?}, retried {retried:?}, cancelled {cancelled:?}, {commands:?}"
+    ))
 }
 
 /// Removes the times that depend on the store's clock.
-fn timeless(mut summary: Summary, dice: &Dice) -> Summary {
+fn timeless(mut summary: Summary) -> Summary {
     // An ended run obeys no command, so its version means nothing.
-    let has_version = dice.has_versions && !summary.status.is_ended();
-    summary.version = if has_version { timeless_version(summary.version) } else { 0 };
-    // A ledger may leave it out.
+    summary.version = if summary.status.is_ended() { 0 } else { timeless_version(summary.version) };
     summary.session = None;
     summary.paused_for = Default::default();
     summary.ended_ms = summary.ended_ms.and(Some(0));

@@ -1,21 +1,21 @@
-//! The laws of a ledger that overrides [`Ledger::assign_and_claim`].
+//! The laws of the claims that a poll makes.
 
 use uuid::Uuid;
 
 use super::laws::{Checked, expect, keep};
 use super::ledger_laws::Case;
-use crate::store::{Answer, Assigned, Change, Enqueue, Held, Ledger, Poll, Store, Write};
+use crate::store::{Answer, Change, Enqueue, Held, Poll, Polled, Store, Write};
 
 /// A run whose time is later than any failover.
 const NEW: Uuid = Uuid::from_u128(1 << 126 | 0xc);
 
-pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    let case = Case::new(store, ledger, "claimed")?;
+pub(super) async fn check(store: &dyn Store) -> Checked {
+    let case = Case::new(store, "claimed")?;
     let (bench, session) = (&case.bench, "claimer");
-    let poll = async |again, capacity, claims| -> Checked<Assigned> {
+    let poll = async |again, capacity, claims| -> Checked<Polled> {
         let kinds = vec![(bench.work.kind.clone(), capacity)];
         let poll = Poll { again, room: capacity, kinds, ..Poll::default() };
-        Ok(ledger.assign_and_claim(session, "r1", &poll, &[claims]).await?)
+        Ok(store.poll(session, "r1", &poll, &[claims]).await?)
     };
     for (name, priority) in [("third", 0), ("first", 2), ("second", 1)] {
         let change =
@@ -24,7 +24,7 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     }
     let assigned = poll(false, 3, 2).await?;
     let epochs: Vec<_> = assigned.admitted.iter().map(|it| it.epoch).collect();
-    let names: Vec<_> = assigned.polled.runs.into_iter().map(|(name, ..)| name).collect();
+    let names: Vec<_> = assigned.runs.into_iter().map(|(name, ..)| name).collect();
     let in_order = [bench.name("first")?, bench.name("second")?, bench.name("third")?];
     expect("a claiming poll keeps the order of the queue", &names[..], &in_order)?;
     let [Some(first), Some(second), None] = epochs[..] else {
@@ -50,17 +50,16 @@ pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
     expect("epochs rise after a poll's claim", has_risen, true)?;
 
     let evict = Poll { evict: vec!["b".into()], ..Poll::default() };
-    ledger.assign("c", &evict).await?;
+    store.poll("c", "", &evict, &[]).await?;
     let claim = Write { name: bench.name("second")?, run: NEW, change: case.fresh_claim() };
-    let suspects = store.write_as("c", "r1", &[claim]).await?.suspects;
+    let suspects = store.write("c", "r1", &[claim]).await?.suspects;
     expect("a released claim counts as no crash", suspects, Vec::new())?;
 
     write("a", "fourth", Change::Enqueue(bench.work.clone(), Enqueue::default())).await?;
     poll(false, 3, 3).await?;
     let kinds = vec![(bench.work.kind.clone(), 4)];
     let evict = Poll { evict: vec![session.into()], room: 4, kinds, ..Poll::default() };
-    // A ledger need not report any.
-    let mut abandoned = ledger.assign("c", &evict).await?.abandoned;
+    let mut abandoned = store.poll("c", "", &evict, &[]).await?.abandoned;
     let expected = (bench.name("fourth")?, session.to_owned());
     abandoned.retain(|it| *it != expected);
     expect("only a poll's claim without a checkpoint is abandoned", abandoned, Vec::new())

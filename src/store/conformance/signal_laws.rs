@@ -1,4 +1,4 @@
-//! The laws of a ledger that [passes signals on](Ledger::passes_signals_on).
+//! The laws of the signals that pass from a run to the next.
 
 use uuid::Uuid;
 
@@ -6,18 +6,12 @@ use super::laws::{Checked, RUN, checkpoint, expect};
 use super::ledger_laws::{CANCEL, Case, HOUR};
 use crate::rules::ids::Name;
 use crate::store::{
-    Action, Answer, Change, Claim, Command, End, Held, INBOX_FULL, Ledger, MAX_INBOX_BYTES, Poll,
-    Sleep, Status, Store, StoredSignal, Write,
+    Action, Answer, Change, Claim, Command, End, Held, MAX_INBOX_BYTES, Sleep, Status, Store,
+    StoredSignal, Write,
 };
 
-pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    if !ledger.passes_signals_on() {
-        return Ok(());
-    }
-    // A session that has polled without the ledger cannot read forwarded signals.
-    let evict = ledger.sessions().await?.into_iter().map(|session| session.name).collect();
-    ledger.assign("a", &Poll { evict, ..Poll::default() }).await?;
-    let case = |kind| Case::new(store, ledger, kind);
+pub(super) async fn check(store: &dyn Store) -> Checked {
+    let case = |kind| Case::new(store, kind);
     unread_signals_are_forwarded_while_runs_read_them(&case("forward")?).await?;
     cancel_drops_only_earlier_signals(&case("dropped")?).await?;
     other_signal_reports_its_sleeper(&case("unawaited")?).await?;
@@ -33,12 +27,12 @@ struct Runs<'a>(&'a Case<'a>, Name);
 
 impl Runs<'_> {
     async fn run(&self) -> Checked<Uuid> {
-        Ok(self.0.ledger.describe(&self.1).await?.map_or(RUN, |it| it.run))
+        Ok(self.0.store.describe(&self.1).await?.map_or(RUN, |it| it.run))
     }
 
     async fn apply(&self, action: Action) -> Checked {
         let command = Command::new(self.1.clone(), self.run().await?, action);
-        Ok(self.0.ledger.apply("a", &[command]).await.map(drop)?)
+        Ok(self.0.store.apply("a", &[command]).await.map(drop)?)
     }
 
     async fn forward(&self, id: i64) -> Checked {
@@ -47,13 +41,13 @@ impl Runs<'_> {
     }
 
     async fn unread(&self) -> Checked<Vec<i64>> {
-        let unread = self.0.ledger.signals(&self.1, self.run().await?, &[]).await?;
+        let unread = self.0.store.signals(&self.1, self.run().await?, &[]).await?;
         Ok(unread.iter().map(|signal| signal.id).collect())
     }
 
     async fn write(&self, change: Change) -> Checked<Option<Answer>> {
         let write = Write { name: self.1.clone(), run: self.run().await?, change };
-        Ok(self.0.bench.store.write("a", &[write]).await?.pop())
+        Ok(self.0.bench.store.write("a", "", &[write]).await?.answers.pop())
     }
 
     async fn claim(&self) -> Checked<Held> {
@@ -120,7 +114,7 @@ async fn other_signal_reports_its_sleeper(case: &Case<'_>) -> Checked {
     case.apply("t", Action::Sleep(sleep)).await?;
     case.apply("t", Action::Signal(signal(1, "s", 1)?)).await?;
     let assigned = case.assign(9).await?;
-    expect("another signal does not end a sleep", assigned.polled.runs, vec![])?;
+    expect("another signal does not end a sleep", assigned.runs, vec![])?;
     expect("a poll reports that signal", assigned.unawaited, vec![case.bench.name("t")?])?;
     case.apply("t", Action::Recheck).await?;
     case.expect_taken("a recheck ends any sleep", 9, &["t"]).await
@@ -134,7 +128,11 @@ async fn full_inbox_takes_another_name(case: &Case<'_>) -> Checked {
     }
     for (id, is_refused) in [(-1, false), (-2, true)] {
         let answer = case.apply("t", Action::Signal(signal(id, "go", SIZE)?)).await?;
-        expect("a full inbox takes one signal of another name", answer == INBOX_FULL, is_refused)?;
+        expect(
+            "a full inbox takes one signal of another name",
+            answer == Answer::InboxFull,
+            is_refused,
+        )?;
     }
     Ok(())
 }

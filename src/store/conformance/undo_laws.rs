@@ -9,14 +9,14 @@ use crate::rules::controls::{ControlChange, Target};
 use crate::rules::ids::{NodeId, RunId, SessionId};
 use crate::store::UndoStage::{self, Begun, Done, Pending};
 use crate::store::{
-    Action, Answer, Change, Checkpoint, Command, End, Enqueue, Filter, Held, Ledger, Poll, Sleep,
-    State, Status, Store,
+    Action, Answer, Change, Checkpoint, Command, End, Enqueue, Filter, Held, Poll, Sleep, State,
+    Status, Store,
 };
 
 const SKIP: Action = Action::CancelWithoutUndo { retention: HOUR };
 
-pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    let case = |kind| Case::new(store, ledger, kind);
+pub(super) async fn check(store: &dyn Store) -> Checked {
+    let case = |kind| Case::new(store, kind);
     only_the_holder_ends_a_cancelled_run(&case("undo-held")?).await?;
     cancel_reaches_every_stage(&case("undo-stages")?).await?;
     run_that_undoes_by_itself_fails_and_keeps_its_follow_up(&case("undo-own")?).await?;
@@ -39,7 +39,7 @@ async fn only_the_holder_ends_a_cancelled_run(case: &Case<'_>) -> Checked {
     case.expect_taken("a new run waits for the undos", 9, &[]).await?;
     let held = case.claim("t").await?;
     let resume = Command::new(case.bench.name("t")?, RUN, Action::Resume);
-    case.ledger.apply("c", &[Command { version: Some(1 << 60), ..resume }]).await?;
+    case.store.apply("c", &[Command { version: Some(1 << 60), ..resume }]).await?;
     let commands = case.assign(0).await?.commands;
     let is_cancel = |it: &Command| it.run == RUN && matches!(it.action, Action::Cancel { .. });
     expect("a resume repeats the cancel", commands.iter().any(is_cancel), true)?;
@@ -67,9 +67,9 @@ async fn cancel_reaches_every_stage(case: &Case<'_>) -> Checked {
         case.expect_undoing("an ancestor's cancel leaves the undos to a node", name).await?;
     }
     let kind = || Target::Kind(case.bench.work.kind.clone());
-    case.ledger.control(&ControlChange::Pause(kind(), String::new())).await?;
-    let mut taken: Vec<_> = case.assign(9).await?.polled.runs.into_iter().map(|it| it.0).collect();
-    case.ledger.control(&ControlChange::Resume(kind())).await?;
+    case.store.control(&ControlChange::Pause(kind(), String::new())).await?;
+    let mut taken: Vec<_> = case.assign(9).await?.runs.into_iter().map(|it| it.0).collect();
+    case.store.control(&ControlChange::Resume(kind())).await?;
     taken.sort_by(|a, b| a.as_str().cmp(b.as_str()));
     let all: Checked<Vec<_>> = names.iter().map(|name| case.bench.name(name)).collect();
     expect("the undos of a paused kind are assigned", taken, all?)
@@ -95,13 +95,13 @@ async fn failure_stays_until_it_is_undone_or_given_up(case: &Case<'_>) -> Checke
         let end = Change::End { held, end: End::Failed("no".into()), checkpoint, retention };
         case.bench.write("a", name, end).await?;
     }
-    case.store.poll("a", &Poll { beat: true, ..Poll::default() }).await?;
+    case.store.poll("a", "", &Poll { beat: true, ..Poll::default() }, &[]).await?;
     let (kinds, states) = (vec![case.bench.work.kind.clone()], vec![State::Failed]);
     let filter =
         Filter { kinds, states, failed_only_with_undos: true, limit: 9, ..Filter::default() };
-    let failures = case.ledger.list(&filter).await?.runs;
+    let failures = case.store.list(&filter).await?.runs;
     expect("a failure with undos does not expire", failures.len(), 3)?;
-    let dismissed = case.ledger.dismiss(&failures).await?.map_or(0, |it| it.changed);
+    let dismissed = case.store.dismiss(&failures).await?.changed;
     expect("a failure with undos is not dismissed", dismissed, 0)?;
     case.apply("skip", SKIP).await?;
     expect("the undos can be skipped", case.status("skip").await?, Some(Status::Cancelled))?;
@@ -110,7 +110,7 @@ async fn failure_stays_until_it_is_undone_or_given_up(case: &Case<'_>) -> Checke
     case.expect_undoing("a new run has a failure undone first", "rerun").await?;
     expect(
         "a filter finds the failure",
-        case.ledger.command_all(&filter, &CANCEL).await?.changed,
+        case.store.command_all(&filter, &CANCEL).await?.changed,
         1,
     )?;
     case.expect_undoing("a cancel by filter undoes a failure", "filter").await?;
@@ -159,7 +159,7 @@ impl Case<'_> {
     }
 
     async fn expect_undoing(&self, law: &str, name: &str) -> Checked {
-        let row = self.ledger.describe(&self.bench.name(name)?).await?;
+        let row = self.store.describe(&self.bench.name(name)?).await?;
         let found = row.map(|it| (it.run, it.is_undoing, it.status != Status::Paused));
         expect(law, found, Some((RUN, true, true)))
     }

@@ -6,12 +6,11 @@ use super::ledger_laws::{CANCEL, Case, HOUR, failure};
 use crate::rules::claim::RunCommand;
 use crate::store::versions::command_of;
 use crate::store::{
-    Action, Answer, Change, Command, End, Enqueue, Filter, Ledger, Poll, Sleep, State, Status,
-    Store,
+    Action, Answer, Change, Command, End, Enqueue, Filter, Poll, Sleep, State, Status, Store,
 };
 
-pub(super) async fn check(store: &dyn Store, ledger: &dyn Ledger) -> Checked {
-    let case = |kind| Case::new(store, ledger, kind);
+pub(super) async fn check(store: &dyn Store) -> Checked {
+    let case = |kind| Case::new(store, kind);
     late_command_changes_nothing(&case("late")?).await?;
     pause_outlasts_a_move(&case("moved")?).await?;
     paused_queued_run_keeps_its_place_and_no_slot(&case("queued")?).await?;
@@ -104,12 +103,12 @@ async fn cancel_by_filter_finds_parents_with_their_children(case: &Case<'_>) -> 
     case.enqueue(queued, &Enqueue::default()).await?;
     let (kinds, states) = (vec![case.bench.work.kind.clone()], vec![State::Waiting]);
     let filter = Filter { kinds, states, with_parents: true, limit: 9, ..Filter::default() };
-    expect("parent and child count", case.ledger.command_all(&filter, &CANCEL).await?.changed, 2)?;
+    expect("parent and child count", case.store.command_all(&filter, &CANCEL).await?.changed, 2)?;
     expect("the parent is cancelled", case.status("p").await?, Some(Status::Cancelling))?;
     let retry = case.apply(failed, Action::Retry).await?;
     expect("a cancelled parent's child stays failed", retry, Answer::Ended(End::Cancelled, None))?;
     let filter = Filter { states: vec![State::Failed], ..filter };
-    let retried = case.ledger.command_all(&filter, &Action::Retry).await?;
+    let retried = case.store.command_all(&filter, &Action::Retry).await?;
     expect("a retry by filter skips that child", retried.changed, 0)
 }
 
@@ -118,11 +117,11 @@ async fn resume_by_filter_names_the_runs_that_it_skips(case: &Case<'_>) -> Check
     case.apply("t", Action::Pause).await?;
     let (kinds, states) = (vec![case.bench.work.kind.clone()], vec![State::Paused]);
     let filter = Filter { kinds, states, limit: 9, ..Filter::default() };
-    let first = case.ledger.command_all(&filter, &Action::Resume).await?;
+    let first = case.store.command_all(&filter, &Action::Resume).await?;
     let skipped = (0, vec![case.bench.name("t")?]);
     expect("a pause without a version stays", (first.changed, first.still_paused), skipped)?;
     case.command("t", Action::Pause, 1).await?;
-    let second = case.ledger.command_all(&filter, &Action::Resume).await?;
+    let second = case.store.command_all(&filter, &Action::Resume).await?;
     expect("a pause with a version ends", (second.changed, second.still_paused), (1, vec![]))
 }
 
@@ -138,7 +137,7 @@ async fn command_by_filter_reaches_every_stage_once(case: &Case<'_>) -> Checked 
     let filter = Filter { kinds, states, with_active: true, limit: 9, ..Filter::default() };
     for action in [Action::Pause, Action::Resume, CANCEL] {
         for (law, expected) in [("every run counts", names.len()), ("no run counts twice", 0)] {
-            expect(law, case.ledger.command_all(&filter, &action).await?.changed, expected)?;
+            expect(law, case.store.command_all(&filter, &action).await?.changed, expected)?;
         }
         for name in names {
             let status = case.status(name).await?;
@@ -154,13 +153,14 @@ impl Case<'_> {
     async fn command(&self, name: &str, action: Action, version: u64) -> Checked<Answer> {
         let version = Some(version);
         let command = Command { version, ..Command::new(self.bench.name(name)?, RUN, action) };
-        let answer = self.ledger.apply("c", &[command]).await?.pop();
+        let answer = self.store.apply("c", &[command]).await?.pop();
         answer.ok_or_else(|| Violation("a command has no answer".into()))
     }
 
     /// The commands that the next poll reports for this law's runs.
     async fn reported(&self, again: bool) -> Checked<Vec<(RunCommand, u64)>> {
-        let commands = self.ledger.assign("a", &Poll { again, ..Poll::default() }).await?.commands;
+        let commands =
+            self.store.poll("a", "", &Poll { again, ..Poll::default() }, &[]).await?.commands;
         let own = commands
             .iter()
             .filter(|it| it.name.as_str().starts_with(self.bench.work.kind.as_str()));

@@ -1,4 +1,4 @@
-//! The commands of a ledger, and cancellation.
+//! Commands, and cancellation.
 
 use std::time::Duration;
 
@@ -13,9 +13,7 @@ use crate::rules::claim::RunCommand;
 use crate::rules::family;
 use crate::rules::ids::{Name, RunId};
 use crate::store::versions::{command_of, next_version};
-use crate::store::{
-    Action, Answer, Applied, Checkpoint, Command, End, Filter, INBOX_FULL, Sleep, Summary,
-};
+use crate::store::{Action, Answer, Checkpoint, Command, End, Filter, Sleep, Summary};
 
 impl Tables {
     pub(super) fn apply(&mut self, me: &str, command: &Command) -> Answer {
@@ -73,7 +71,7 @@ impl Tables {
             (Action::Signal(signal), _) if row.inbox.ids().any(|id| id == signal.id) => {}
             (Action::Signal(signal), None | Some((End::Failed(_), _))) => {
                 if !row.inbox.push(signal.clone()) {
-                    return INBOX_FULL;
+                    return Answer::InboxFull;
                 }
                 row.is_signalled = true;
             }
@@ -139,31 +137,6 @@ impl Tables {
         true
     }
 
-    pub(super) fn apply_all(&mut self, filter: &Filter, action: &Action) -> Applied {
-        let changes = |name: &Name, row: &Row| match action {
-            Action::Cancel { .. } if self.is_failed_parent(name, row) => true,
-            Action::Cancel { .. } => row.is_open() && !row.is_undoing(),
-            Action::Retry => matches!(row.end, Some((End::Failed(_), _))),
-            Action::Pause => {
-                row.end.is_none() && row.started && !row.paused && row.cancelling.is_none()
-            }
-            Action::Resume => row.end.is_none() && row.paused,
-            _ => false,
-        };
-        let (names, last) = self.first_matches(filter, |row| row.assignee.is_none());
-        let commands: Vec<_> = names
-            .iter()
-            .filter_map(|name| self.rows.get_key_value(name))
-            .filter(|(name, row)| changes(name, row))
-            .filter(|(name, _)| !(*action == Action::Retry && self.has_cancelled_parent(name)))
-            .map(|(name, row)| Command::new(name.clone(), row.run, action.clone()))
-            .collect();
-        for command in &commands {
-            self.apply_to_match(command);
-        }
-        Applied { changed: commands.len(), last, ..Applied::default() }
-    }
-
     /// A failed parent that has matched is cancelled, even if its descendants have ended since.
     pub(super) fn apply_to_match(&mut self, command: &Command) {
         match (&command.action, self.rows.get(&command.name).and_then(|row| row.end.as_ref())) {
@@ -182,13 +155,8 @@ impl Tables {
     }
 
     /// Returns the first names that match a filter, and the last of them if more names match.
-    pub(super) fn first_matches(
-        &self,
-        filter: &Filter,
-        also: impl Fn(&Row) -> bool,
-    ) -> (Vec<Name>, Option<Name>) {
-        let matches =
-            self.rows.iter().filter(|(name, row)| also(row) && self.matches(filter, name, row));
+    pub(super) fn first_matches(&self, filter: &Filter) -> (Vec<Name>, Option<Name>) {
+        let matches = self.rows.iter().filter(|(name, row)| self.matches(filter, name, row));
         let mut names: Vec<_> = matches.map(|(name, _)| name.clone()).collect();
         names.sort_by(|a, b| a.as_str().cmp(b.as_str()));
         let has_more = names.len() > filter.limit;

@@ -57,7 +57,7 @@ impl Row {
 
     /// Counts the crash that a fresh claim reveals, and ends a quarantine that the claim escapes.
     pub(super) fn judge_crashes(&mut self, is_fresh: bool, revision: &str) {
-        // An older release has named no revision, so its quarantine holds for the first one that meets it.
+        // A stored claim may name no revision. Its quarantine then holds for the first one that meets it.
         let is_unnamed = self.crashes.revisions.last().is_some_and(String::is_empty);
         if is_fresh && self.quarantine.is_some() && is_unnamed {
             self.crashes.add(revision.to_owned());

@@ -9,7 +9,7 @@ use super::row::Row;
 use super::writes::after;
 use crate::rules::ids::Name;
 use crate::rules::inbox::{Inbox, MAX_SIGNALS, StoredSignal};
-use crate::store::{Answer, End, Enqueue, INBOX_FULL, Unread, Work};
+use crate::store::{Answer, End, Enqueue, Unread, Work};
 
 /// The facts about a record's signals that its inbox lacks.
 #[derive(Clone, Debug, Default)]
@@ -115,7 +115,7 @@ impl Tables {
         }
         let Some(row) = self.rows.get_mut(name) else { return Answer::OtherRun };
         if !row.inbox.push(signal.clone()) {
-            return INBOX_FULL;
+            return Answer::InboxFull;
         }
         // An ended run that is still here has to undo its work first.
         let is_late = row.cancelling.is_some() || row.end.is_some();

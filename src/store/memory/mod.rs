@@ -17,6 +17,7 @@ mod watches;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -27,10 +28,11 @@ use uuid::Uuid;
 
 use self::row::{Epochs, Row};
 use self::sessions::LastBeat;
+use super::timings::DEFAULT_RETENTION;
 use super::{
-    Action, ActiveRuns, Answer, Applied, Assigned, Change, Checkpoint, Command, Count, Filter,
-    GENERATION_SHIFT, Ledger, Listing, MAX_PAYLOAD, Poll, Polled, Record, Report, Sample, Session,
-    Stage, Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
+    Action, ActiveRuns, Answer, Applied, Change, Checkpoint, Command, Count, Filter,
+    GENERATION_SHIFT, Listing, MAX_PAYLOAD, Poll, Polled, Record, Report, Sample, Session, Stage,
+    Stats, Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
 use crate::clock::{SharedClock, SystemClock, ms};
 use crate::mutex::Mutex;
@@ -40,9 +42,10 @@ use crate::rules::ids::{Kind, Name};
 use crate::rules::inbox::SignalFilter;
 use crate::rules::lease::Fence;
 use crate::rules::rates::{Pacer, Permits, Rate};
+use crate::rules::record::NodeRecord;
 use crate::rules::time::Time;
 
-/// An in-memory [`Store`]: the reference for other implementations, and a substitute for a database
+/// An in-memory [`Store`]: the model against which Postgres is checked, and its substitute
 /// in tests. Clones share their records. The cost of a poll grows with the total number of records.
 #[derive(Clone, Debug)]
 pub struct MemoryStore {
@@ -81,6 +84,12 @@ impl Tables {
     const fn now(&self) -> Time {
         Time::from_micros(self.now_ms.saturating_mul(1000))
     }
+}
+
+/// Whether the store keeps a kind's failures until they are resolved, given the retention that a node has noted: the
+/// default, or that of a kind with declared tasks. `handover.keeps_failures` is the same.
+fn keeps_failures(noted: Option<Duration>) -> bool {
+    noted.is_none_or(|it| it == DEFAULT_RETENTION || it >= NodeRecord::MAX_RETENTION)
 }
 
 /// A cancellation or a command that the run's assignee has not fetched yet.
@@ -137,15 +146,6 @@ impl MemoryStore {
         is_current.then(effect)
     }
 
-    /// Whether the run sleeps, and another session made its last claim.
-    pub(super) fn sleeps_under_another(&self, session: &str, name: &Name) -> bool {
-        self.tables
-            .lock()
-            .rows
-            .get(name)
-            .is_some_and(|row| row.sleep.is_some() && !row.is_owner(session))
-    }
-
     /// Locks the tables for one request.
     fn begin(&self) -> MutexGuard<'_, Tables> {
         let mut tables = self.tables.lock();
@@ -156,11 +156,19 @@ impl MemoryStore {
 
 #[async_trait]
 impl Store for MemoryStore {
-    async fn write(&self, session: &str, writes: &[Write]) -> Result<Vec<Answer>, StoreError> {
-        Ok(self.write_as(session, "", writes).await?.answers)
+    async fn admit(&self, _: &str) -> Result<(), StoreError> {
+        Ok(())
     }
 
-    async fn write_as(
+    async fn announce(
+        &self,
+        _: &str,
+        _: SocketAddr,
+    ) -> Result<Vec<Option<SocketAddr>>, StoreError> {
+        Err(StoreError::new("this store does not list nodes: give the node other `seeds`"))
+    }
+
+    async fn write(
         &self,
         session: &str,
         revision: &str,
@@ -183,14 +191,10 @@ impl Store for MemoryStore {
             )
         };
         let granted = writes.iter().zip(&answers).filter(is_granted).map(|(write, _)| &write.name);
-        let (suspects, evidence) = granted
+        let suspects = granted
             .filter_map(|name| Some((name.clone(), tables.rows.get(name)?.suspect()?)))
-            .unzip();
-        Ok(Written { answers, suspects, evidence })
-    }
-
-    async fn poll(&self, session: &str, poll: &Poll) -> Result<Polled, StoreError> {
-        Ok(self.begin().assign(session, poll, false).polled)
+            .collect();
+        Ok(Written { answers, suspects })
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Record>, StoreError> {
@@ -208,32 +212,21 @@ impl Store for MemoryStore {
         self.wakes.subscribe()
     }
 
-    fn ledger(&self) -> Option<&dyn Ledger> {
-        Some(self)
-    }
-}
-
-#[async_trait]
-impl Ledger for MemoryStore {
     async fn apply(&self, session: &str, commands: &[Command]) -> Result<Vec<Answer>, StoreError> {
         let mut tables = self.begin();
         self.wakes.send_replace(());
         Ok(commands.iter().map(|command| tables.apply(session, command)).collect())
     }
 
-    async fn assign(&self, session: &str, poll: &Poll) -> Result<Assigned, StoreError> {
-        self.assign_and_claim(session, "", poll, &[]).await
-    }
-
-    async fn assign_and_claim(
+    async fn poll(
         &self,
         session: &str,
         revision: &str,
         poll: &Poll,
         claims: &[usize],
-    ) -> Result<Assigned, StoreError> {
+    ) -> Result<Polled, StoreError> {
         let mut tables = self.begin();
-        let mut assigned = tables.assign(session, poll, true);
+        let mut assigned = tables.assign(session, poll);
         tables.claim_assigned((session, revision), poll, claims, &mut assigned);
         if !poll.evict.is_empty() {
             self.wakes.send_replace(());
@@ -260,10 +253,6 @@ impl Ledger for MemoryStore {
             .iter()
             .flat_map(|row| row.inbox.missing_signals(&filter).filter(|it| !row.hides(it)));
         Ok(news.cloned().collect())
-    }
-
-    fn passes_signals_on(&self) -> bool {
-        true
     }
 
     async fn checkpoint(&self, name: &Name, run: Uuid) -> Result<Option<Checkpoint>, StoreError> {
@@ -318,27 +307,13 @@ impl Ledger for MemoryStore {
         Ok(self.begin().counts())
     }
 
-    async fn apply_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
-        let applied = self.begin().apply_all(filter, action);
-        self.wakes.send_replace(());
-        Ok(applied)
-    }
-
-    fn keeps_undos(&self) -> bool {
-        true
-    }
-
-    fn versions_commands(&self) -> bool {
-        true
-    }
-
     async fn command_all(&self, filter: &Filter, action: &Action) -> Result<Applied, StoreError> {
         let applied = self.begin().command_all(filter, action);
         self.wakes.send_replace(());
         Ok(applied)
     }
 
-    async fn dismiss(&self, failures: &[Summary]) -> Result<Option<Applied>, StoreError> {
+    async fn dismiss(&self, failures: &[Summary]) -> Result<Applied, StoreError> {
         let Tables { rows, retentions, now_ms, .. } = &mut *self.begin();
         let dismiss = |it: &&Summary| {
             rows.get_mut(&it.name).is_some_and(|row| {
@@ -346,17 +321,17 @@ impl Ledger for MemoryStore {
                 row.dismiss(it, *now_ms, noted)
             })
         };
-        Ok(Some(Applied { changed: failures.iter().filter(dismiss).count(), ..Applied::default() }))
+        Ok(Applied { changed: failures.iter().filter(dismiss).count(), ..Applied::default() })
     }
 
     async fn retry_from(
         &self,
         failure: &Summary,
         checkpoint: &Checkpoint,
-    ) -> Result<Option<Applied>, StoreError> {
+    ) -> Result<Applied, StoreError> {
         let changed = usize::from(self.begin().retry_from(failure, checkpoint));
         self.wakes.send_replace(());
-        Ok(Some(Applied { changed, ..Applied::default() }))
+        Ok(Applied { changed, ..Applied::default() })
     }
 
     async fn controls(&self) -> Result<(u64, Controls), StoreError> {

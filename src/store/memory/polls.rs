@@ -8,20 +8,19 @@ use bytes::Bytes;
 
 use super::row::Row;
 use super::writes::tag;
-use super::{Notice, Tables};
+use super::{Notice, Tables, keeps_failures};
 use crate::rules::family;
 use crate::rules::ids::Name;
-use crate::store::timings::{DEFAULT_RETENTION, keeps_failures};
-use crate::store::{Admitted, Assigned, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Waits, Work};
+use crate::store::timings::DEFAULT_RETENTION;
+use crate::store::{Admitted, End, MAX_INLINE_ARGS, MAX_WOKEN, Poll, Polled, Waits, Work};
 
 /// The notice of a cancellation is dropped after this time, because its assignee must be gone.
 const NOTICE_TTL_MS: u64 = 600_000;
 
 impl Tables {
-    /// A session that does not use the ledger gets no runs with large arguments.
-    pub(super) fn assign(&mut self, session: &str, poll: &Poll, uses_ledger: bool) -> Assigned {
-        let mut assigned = Assigned::default();
-        assigned.polled.generation = self.epochs.generation;
+    pub(super) fn assign(&mut self, session: &str, poll: &Poll) -> Polled {
+        let mut assigned = Polled::default();
+        assigned.generation = self.epochs.generation;
         assigned.controls_version = self.controls_version;
         self.promote_follow_ups();
         assigned.unread = self.settle_signals();
@@ -30,7 +29,7 @@ impl Tables {
             *self.beats.entry(session.to_owned()).or_default() += 1;
             let assignees = self.rows.values().filter_map(|row| Some((row.assignee.clone()?, 0)));
             let beats: BTreeMap<_, _> = assignees.chain(self.beats.clone()).collect();
-            assigned.polled.beats = beats.into_iter().collect();
+            assigned.beats = beats.into_iter().collect();
             self.delete_expired();
         }
         self.beats.retain(|session, _| !poll.evict.contains(session));
@@ -52,11 +51,9 @@ impl Tables {
         }
         assigned.ended = self.report_ends(session);
         self.deliver_signals(session, poll, &mut assigned);
-        if poll.room > 0 || uses_ledger {
-            self.take(session, poll, uses_ledger, &mut assigned);
-        }
+        self.take(session, poll, &mut assigned);
         // A run that the poll has started from the queue has waited.
-        let runs = assigned.polled.runs.iter().zip(&assigned.admitted);
+        let runs = assigned.runs.iter().zip(&assigned.admitted);
         let resumed: Vec<_> =
             runs.filter(|(_, it)| it.waited.is_none()).map(|(run, _)| &run.0).collect();
         assigned.commands = self.commands_for(&noticed, |name, row| {
@@ -66,13 +63,13 @@ impl Tables {
         assigned
     }
 
-    /// Claims the new runs that a poll has just assigned: see `Ledger::assign_and_claim`.
+    /// Claims the new runs that a poll has just assigned: see `Store::poll`.
     pub(super) fn claim_assigned(
         &mut self,
         (session, revision): (&str, &str),
         poll: &Poll,
         claims: &[usize],
-        assigned: &mut Assigned,
+        assigned: &mut Polled,
     ) {
         if poll.again {
             let earlier = self.rows.iter().filter_map(|(name, row)| {
@@ -85,8 +82,7 @@ impl Tables {
         }
         let kinds = poll.kinds.iter().map(|(kind, _)| kind);
         let mut left: BTreeMap<_, _> = kinds.zip(claims.iter().copied()).collect();
-        for ((name, run, work), admitted) in assigned.polled.runs.iter().zip(&mut assigned.admitted)
-        {
+        for ((name, run, work), admitted) in assigned.runs.iter().zip(&mut assigned.admitted) {
             if let Some(left @ 1..) = left.get_mut(&work.kind)
                 && let Some(row) = self.rows.get_mut(name)
                 && row.queued_ms.min((run.as_u128() >> 80) as u64) >= self.claims_from_ms
@@ -100,7 +96,7 @@ impl Tables {
     }
 
     /// Wakes the sleepers that have their signal. Reports the other signalled runs.
-    fn deliver_signals(&mut self, session: &str, poll: &Poll, assigned: &mut Assigned) {
+    fn deliver_signals(&mut self, session: &str, poll: &Poll, assigned: &mut Polled) {
         for (name, row) in self.rows.iter_mut().filter(|(_, row)| row.is_signalled) {
             match (&row.assignee, &mut row.sleep) {
                 (Some(assignee), _) if assignee != session => continue,
@@ -158,17 +154,16 @@ impl Tables {
         self.notices.retain(|notice| self.now_ms < notice.at_ms.saturating_add(NOTICE_TTL_MS));
     }
 
-    fn take(&mut self, session: &str, poll: &Poll, uses_ledger: bool, assigned: &mut Assigned) {
+    fn take(&mut self, session: &str, poll: &Poll, assigned: &mut Polled) {
         let (mut started, now) = (self.started_by_key(), self.now());
         let is_large = |row: &Row| row.work.args.len() > MAX_INLINE_ARGS;
-        let full = poll.kinds.iter().filter(|(_, capacity)| *capacity == 0 && uses_ledger);
+        let full = poll.kinds.iter().filter(|(_, capacity)| *capacity == 0);
         let mut spare_undos: BTreeMap<_, _> =
             full.clone().map(|(kind, _)| (kind, self.spare_undos(session, kind))).collect();
         // The highest priority of a new run that waits only for a slot.
         let mut highest = i32::MIN;
         let mut open: Vec<_> = self.rows.iter_mut().collect();
         open.retain(|(_, row)| row.end.is_none() && row.assignee.is_none());
-        open.retain(|(_, row)| uses_ledger || !is_large(row));
         open.retain(|(_, row)| match row.started {
             _ if row.is_undoing() => true,
             true => row.sleep.is_none() || self.controls.pause_of(&row.work.kind, None).is_none(),
@@ -183,8 +178,7 @@ impl Tables {
             let wakes_ms = row.sleep.filter(|_| !row.is_queued()).map(|alarm| alarm.at_ms);
             (row.is_queued(), wakes_ms, rank, row.number)
         });
-        let (mut capacities, polled) =
-            (BTreeMap::from_iter(poll.kinds.clone()), &mut assigned.polled);
+        let mut capacities = BTreeMap::from_iter(poll.kinds.clone());
         let mut spare: BTreeMap<_, _> = full.map(|(kind, _)| (kind, MAX_WOKEN)).collect();
         let mut left = poll.room;
         for (name, row) in open {
@@ -216,7 +210,7 @@ impl Tables {
                 && (poll.room > 0 || spare.is_some())
             {
                 let next = Duration::from_millis(at - self.now_ms);
-                polled.next = Some(polled.next.map_or(next, |sooner| sooner.min(next)));
+                assigned.next = Some(assigned.next.map_or(next, |sooner| sooner.min(next)));
             }
             match (waits, spare, capacities.get_mut(&row.work.kind)) {
                 (Waits::Room, Some(spare @ 1..), _) => *spare -= 1,
@@ -242,7 +236,7 @@ impl Tables {
             }
             (row.started, row.assignee, row.sleep) = (true, Some(session.to_owned()), None);
             let args = if is_large(row) { Bytes::new() } else { row.work.args.clone() };
-            polled.runs.push((name.clone(), row.run, Work { args, ..row.work.clone() }));
+            assigned.runs.push((name.clone(), row.run, Work { args, ..row.work.clone() }));
             assigned.retried.extend(row.retried.then(|| name.clone()));
         }
     }

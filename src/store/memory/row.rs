@@ -6,13 +6,14 @@ use uuid::Uuid;
 
 use super::crashes::Crashes;
 use super::forwarding::Forwarding;
+use super::keeps_failures;
 use crate::checkpoint::envelope;
 use crate::clock::ms;
 use crate::rules::ids::Name;
 use crate::rules::inbox::Inbox;
 use crate::rules::lease::Epoch;
 use crate::rules::undo::UndoStage;
-use crate::store::timings::{DEFAULT_RETENTION, keeps_failures};
+use crate::store::timings::DEFAULT_RETENTION;
 use crate::store::{
     Action, Answer, Checkpoint, Claim, CommandLog, End, Enqueue, GENERATION_SHIFT, Held, Report,
     Summary, Waits, Work,

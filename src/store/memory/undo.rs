@@ -1,4 +1,4 @@
-//! Runs with undos, which no cancel ends: see `Ledger::keeps_undos`.
+//! Runs with undos, which no cancel ends: see the section on undos of `Store`.
 
 use std::time::Duration;
 

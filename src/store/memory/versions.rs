@@ -53,7 +53,7 @@ impl Tables {
             Action::Resume => row.paused,
             _ => false,
         };
-        let (mut names, last) = self.first_matches(filter, |_| true);
+        let (mut names, last) = self.first_matches(filter);
         names.retain(|name| self.rows.get(name).is_some_and(|row| changes(name, row)));
         names.retain(|name| !(*action == Action::Retry && self.has_cancelled_parent(name)));
         let is_kept =

@@ -19,7 +19,7 @@ pub(crate) const IMPORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the place where a loop with this store finds its signals.
 pub(crate) fn inboxes(nodes: &Arc<dyn Inboxes>, store: Option<&Arc<Client>>) -> Arc<dyn Inboxes> {
-    match store.filter(|client| client.has_ledger()).cloned() {
+    match store.cloned() {
         Some(client) if client.import.stage().is_importing() => {
             Arc::new(Importing { nodes: nodes.clone(), client })
         }

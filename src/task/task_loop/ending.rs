@@ -26,9 +26,6 @@ impl TaskLoop {
         self.joined().await;
         self.permitted().await;
         self.line.drop_wait();
-        if let Some(why) = self.refuses_output(&outcome) {
-            return self.stuck(Stuck::Unsavable(why)).await;
-        }
         if matches!(outcome, Outcome::Done(_)) && !self.may_end().await {
             return self.stopped(None).await;
         }
@@ -121,7 +118,6 @@ impl TaskLoop {
             }
             match self.keep() {
                 Ok(()) => {
-                    self.line.rewrite_for_older_node();
                     self.resize_slot();
                     self.hand_over().await;
                 }

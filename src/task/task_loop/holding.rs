@@ -1,4 +1,4 @@
-//! Where a task's loop waits for an external store: before its first step, after a failure, and at its end (Rule 30).
+//! Where a task's loop waits for the store: before its first step, after a failure, and at its end (Rule 30).
 
 use std::sync::Arc;
 
@@ -13,7 +13,6 @@ use crate::rules::branch::{Header, RunStart};
 use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::Name;
 use crate::rules::io::{Event, Outcome, Stuck};
-use crate::rules::limits;
 use crate::rules::rows::claimant::{ClaimContext, Claimant, Input, RowNews, Step};
 use crate::store::client::session_text;
 use crate::store::facts::Resume;
@@ -37,7 +36,7 @@ impl TaskLoop {
         self.show(Some(Held::Store));
         hold.client().heartbeats.task_starts.notify_one();
         let (suspect, has_stood_by) = self.await_grant(&hold).await?;
-        if let Some(suspect) = suspect.filter(|_| hold.client().has_ledger()) {
+        if let Some(suspect) = suspect {
             let (shared, len) = (Arc::clone(self.cx.shared()), self.line.kept_len());
             let turn =
                 Box::pin(Suspicion::begin(shared, Arc::clone(&hold), self.line.seq(), suspect));
@@ -45,10 +44,8 @@ impl TaskLoop {
             let new = || Waits::new(Arc::clone(self.cx.shared()), self.wires.events.clone());
             self.waits.get_or_insert_with(new).report_to(suspicion);
         }
-        if hold.client().has_ledger() {
-            let limits = &mut self.writing.limits;
-            (limits.args, limits.output) = (MAX_PAYLOAD, MAX_PAYLOAD);
-        }
+        let limits = &mut self.writing.limits;
+        (limits.args, limits.output) = (MAX_PAYLOAD, MAX_PAYLOAD);
         if self.spec.args.is_empty() {
             self.read_args(&hold).await?;
         }
@@ -79,7 +76,7 @@ impl TaskLoop {
             only_port_refused: hold.arrival.follows_refusal,
             is_retry: self.past.retried.is_some(),
             conflict_timeout: hold.arrival.settles_in,
-            has_ledger: client.has_ledger(),
+            has_ledger: true,
         });
         let (mut input, mut suspect, mut health_rx) = (Input::Ready, None, client.watch_health());
         let mut has_stood_by = false;
@@ -195,16 +192,6 @@ impl TaskLoop {
         *args = record.map(|record| record.work.args).unwrap_or_default();
         let lost = "the store has lost its args, which no node keeps: restore the record, or cancel the task";
         if args.is_empty() { Err(Unclaimed::Stuck(Stuck::Unsavable(lost.into()))) } else { Ok(()) }
-    }
-
-    /// Why the run cannot end with this output yet.
-    pub(super) fn refuses_output(&self, outcome: &Outcome) -> Option<String> {
-        let is_large = matches!(outcome, Outcome::Done(output) if output.len() > limits::OUTPUT);
-        let node = self.wires.hold.as_ref().filter(|_| is_large)?.client().older_node()?;
-        Some(format!(
-            "an output over 64 KiB cannot be used while the node {node} runs an older release of \
-             handover: finish the deploy, then `resume` the task"
-        ))
     }
 
     /// Continues from the store's checkpoint.

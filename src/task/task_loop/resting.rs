@@ -18,11 +18,7 @@ pub(super) const MIN_TIME_IN_MEMORY: Duration = Duration::from_secs(2);
 impl TaskLoop {
     /// When the store is to take over a delay that begins now. None if the delay stays in memory.
     pub(super) fn store_at(&self, sleep: &Sleep) -> Option<Time> {
-        let hold = self
-            .wires
-            .hold
-            .as_ref()
-            .filter(|hold| hold.client().has_ledger() && self.may_sleep_in(hold));
+        let has_store = self.wires.hold.is_some() && self.may_sleep_in_store();
         // The delay has just begun, so a length of exactly `Wait::LONG` is a moment shorter by now.
         let is_long = self.wires.until(sleep.until) >= Wait::LONG - Wait::LONG / 100;
         let stay = match self.cx.shared().inbox.idle_in().filter(|_| sleep.ends_on_call) {
@@ -32,7 +28,7 @@ impl TaskLoop {
         };
         // Any node could wake a task from the store, and only a node reports that a task is failing.
         let may_leave = self.spec.needs_slot() && !self.settings.is_declared;
-        (hold.is_some() && is_long && may_leave).then(|| self.wires.now() + stay)
+        (has_store && is_long && may_leave).then(|| self.wires.now() + stay)
     }
 
     /// Whether the store can take the task now. If not, sets the time of the next look.
@@ -59,7 +55,6 @@ impl TaskLoop {
             return self.stop(None).await;
         }
         self.keep_initial_if_none();
-        self.line.rewrite_for_older_node();
         let (Some(hold), Some((header, state))) = (self.wires.hold.clone(), self.line.checkpoint())
         else {
             return self.stop(None).await;

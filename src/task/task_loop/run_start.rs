@@ -74,10 +74,10 @@ impl TaskLoop {
         }
     }
 
-    /// Asks the ledger how long the run was paused. Gossip forgets that when the task sleeps there.
+    /// Asks the store how long the run was paused. Gossip forgets that when the task sleeps there.
     pub(super) async fn read_pauses(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
         let has_begun = self.line.kept().is_some();
-        if !(has_begun && self.timeouts.limits_run() && hold.client().versions_commands()) {
+        if !(has_begun && self.timeouts.limits_run()) {
             return Ok(());
         }
         let in_row = self.read_row(hold).await?.map(|row| row.paused_for).unwrap_or_default();
@@ -89,7 +89,7 @@ impl TaskLoop {
         Ok(())
     }
 
-    /// The ledger's summary of this run. Waits while the store is unavailable.
+    /// The store's summary of this run. Waits while the store is unavailable.
     pub(super) async fn read_row(&mut self, hold: &Hold) -> Result<Option<Summary>, Unclaimed> {
         let (mut health_rx, len) = (hold.client().watch_health(), self.line.kept_len());
         let Spec { name, run, .. } = &self.spec;

@@ -31,8 +31,7 @@ impl TaskLoop {
     pub(super) fn begin_serving(&self) {
         let inbox = &self.cx.shared().inbox;
         inbox.open_desk();
-        let has_ledger = self.wires.hold.as_ref().is_some_and(|it| it.client().has_ledger());
-        if let Some(after) = self.settings.idle_after.filter(|_| has_ledger) {
+        if let Some(after) = self.settings.idle_after.filter(|_| self.wires.hold.is_some()) {
             inbox.idle_after(after, after.max(MIN_TIME_IN_MEMORY));
         }
     }

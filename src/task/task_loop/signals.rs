@@ -119,7 +119,7 @@ impl TaskLoop {
         let noting = async {
             // During an import, both need to know.
             inboxes.note_last_reads(spec, ids.clone()).await;
-            if let Some(hold) = hold.filter(|hold| hold.client().has_ledger()) {
+            if let Some(hold) = hold {
                 hold.note_last_reads(ids).await;
             }
         };

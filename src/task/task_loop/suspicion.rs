@@ -37,7 +37,7 @@ impl Suspicion {
         suspect: Suspect,
     ) -> Self {
         // A cluster that knows the run tries its suspects itself (Rule 28).
-        let suspect = Some(suspect).filter(|it| it.crashes > 0 && hold.arrival.fresh);
+        let suspect = Some(suspect).filter(|_| hold.arrival.fresh);
         let mut this = Self { shared, hold, seq, suspect, turn: None };
         if suspect.is_some() {
             this.take_turn(BATCH_REPORT_DELAY).await;

@@ -17,12 +17,12 @@ impl TaskLoop {
         let must_wait =
             |key: &&Name| has_failed || cx.shared().controls.borrow().rates.contains_key(*key);
         let Some(key) = self.spec.key().filter(must_wait).cloned() else { return };
-        let has_ledger = self.wires.hold.as_ref().is_some_and(|hold| hold.client().has_ledger());
+        let has_store = self.wires.hold.is_some();
         self.turn = Some(Box::pin(async move {
             match &cx.shared().queue {
                 Some(queue) => queue.turn(&cx.shared().spec, true).await,
-                // A ledger paces only the runs that it assigns, and this one may have been here at its cancel.
-                None if has_ledger => cx.throttle_undo(&key).await,
+                // A store paces only the runs that it assigns, and this one may have been here at its cancel.
+                None if has_store => cx.throttle_undo(&key).await,
                 None => {}
             }
         }));

@@ -37,7 +37,7 @@ impl TaskLoop {
     /// poll, when the next step has begun.
     pub(super) async fn check_cancel(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
         let is_pending = self.undo_stage() == Some(UndoStage::Pending);
-        if !is_pending || self.past.is_cancelled || !hold.client().has_ledger() {
+        if !is_pending || self.past.is_cancelled {
             return Ok(());
         }
         let row = self.read_row(hold).await?;
@@ -154,7 +154,7 @@ impl TaskLoop {
     }
 
     /// Whether the store could wake the run for its undos. A run that undoes stays on its node.
-    pub(super) fn may_sleep_in(&self, hold: &Hold) -> bool {
-        self.undo_stage().is_none_or(|it| it == UndoStage::Pending && hold.client().keeps_undos())
+    pub(super) fn may_sleep_in_store(&self) -> bool {
+        self.undo_stage().is_none_or(|it| it == UndoStage::Pending)
     }
 }

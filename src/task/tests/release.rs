@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::store::client::Client;
-use crate::store::{Ledger, MemoryStore};
+use crate::store::{MemoryStore, Store};
 use crate::task::Arrival;
 
 #[tokio::test(start_paused = true)]

@@ -152,10 +152,6 @@ impl Node {
             ..active_rows(selection)
         };
         let active = self.backend().list_active(&unlinked, &filter).await?;
-        // A ledger without reports ignores that part of the filter.
-        if filter.reported && active.reported.is_empty() {
-            return Ok(Listing::default());
-        }
         Ok(Listing { runs: active.runs, total: active.counts.iter().map(|(.., runs)| runs).sum() })
     }
 
@@ -172,7 +168,7 @@ impl Node {
     }
 }
 
-/// The selection as a filter for [`Ledger::list_active`](crate::store::Ledger::list_active).
+/// The selection as a filter for `Store::list_active`.
 fn active_rows(selection: &Selection) -> Filter {
     let (states, sleeping) = (Vec::new(), None);
     Filter { states, sleeping, with_note: false, without_queued: false, ..selection.filter() }

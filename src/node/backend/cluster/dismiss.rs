@@ -1,4 +1,4 @@
-//! Dismissing a failure without a ledger: every node gets a tombstone that records the dismissal
+//! Dismissing a failure without a store: every node gets a tombstone that records the dismissal
 //! (`core/src/archive/dismissal.rs`).
 
 use std::time::Duration;
@@ -7,12 +7,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::backend::Backend;
 use crate::node::backend::task::TaskRef;
-use crate::node::shared::error::{HandleError, NodeClosed, RunError};
+use crate::node::shared::error::{HandleError, NodeClosed};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::records::task_state;
 use crate::node::wire::question::Question;
 use crate::registry::TaskState;
-use crate::rules::compat::Feature;
 use crate::rules::undo::is_pending;
 
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -26,7 +25,8 @@ pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(),
             return Err(HandleError::Superseded);
         }
         check_failed(summary.status.state().map_or(TaskState::Running, task_state))?;
-        return Err(unsupported());
+        let why = "the failure is not known to this node yet: try again";
+        return Err(HandleError::Refused(why.to_owned()));
     }
     task.check_kind().await?;
     let entry = task.entry().ok_or(HandleError::Unknown)?;
@@ -35,15 +35,12 @@ pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(),
     }
     check_failed(entry.state)?;
     check_undone(&entry.note)?;
-    // An older node would still report its own failures.
-    if let Some(node) = node.older_node(Feature::Dismissals).await? {
-        let older = RunError::OlderNode { feature: "`dismiss`", node };
-        return Err(HandleError::Refused(older.to_string()));
-    }
     let dismissal =
         node.read(move |control| control.machine().dismissal_tombstone(entry.failure())).await?;
     let question = Question::Dismiss(Box::new(dismissal.ok_or(HandleError::Unknown)?));
-    let copies = node.inquire_with(Feature::Dismissals, question).await?.len();
+    let present = node.present().await?;
+    let questions = Vec::from_iter(present.iter().map(|to| (to.clone(), question.clone())));
+    let copies = node.inquire_all(questions).await?.into_iter().flatten().count();
     // Nodes that have missed the dismissal get it when they compare their archives.
     if copies < node.present().await?.len().min(2) {
         return Err(HandleError::TimedOut);
@@ -80,11 +77,4 @@ pub(crate) fn check_failed(state: TaskState) -> Result<(), HandleError> {
 pub(crate) fn check_undone(error: &str) -> Result<(), HandleError> {
     let why = "the run's steps are not undone: `cancel` undoes them, and `cancel --without-undo` leaves them";
     if is_pending(error) { Err(HandleError::Refused(why.to_owned())) } else { Ok(()) }
-}
-
-pub(crate) const UNSUPPORTED: &str =
-    "the store cannot record a dismissal: use a store that implements `Ledger::dismiss`";
-
-pub(crate) fn unsupported() -> HandleError {
-    HandleError::Refused(UNSUPPORTED.to_owned())
 }

@@ -1,4 +1,4 @@
-//! Pause, resume and cancel with a ledger: one versioned write to the task's row (Rule 23).
+//! Pause, resume and cancel with a store: one versioned write to the task's row (Rule 23).
 //!
 //! The call returns when that write is durable. The task's assignee learns of it from the store, and gossip only makes
 //! that faster. During an outage, gossip alone takes the command to a running task.
@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::LedgerBackend;
+use super::StoreBackend;
 use crate::inspect::bulk::Pass;
 use crate::node::backend::bulk::AT_ONCE;
 use crate::node::backend::cluster::commands::command_in_gossip;
@@ -24,7 +24,7 @@ use crate::store::{Action, Answer, Applied, Command, End, Filter, Summary};
 /// The last pass of a command by filter waits this long for rows that it cannot change yet.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl LedgerBackend {
+impl StoreBackend {
     /// Writes a command to the row, or sends it through gossip if the store is unavailable.
     pub(super) async fn versioned_command(
         &self,
@@ -151,7 +151,7 @@ impl LedgerBackend {
     }
 
     /// Drops the follow-up that a handle stands for. `None` if the handle is for the row's own run.
-    pub(super) async fn cancel_follow_up(
+    async fn cancel_follow_up(
         &self,
         task: &TaskRef,
         row: &Summary,
@@ -240,7 +240,7 @@ const fn is_held(entry: &Entry) -> bool {
     matches!(entry.state, TaskState::Parked | TaskState::Quarantined)
 }
 
-pub(super) const fn action(command: RunCommand, retention: Duration) -> Action {
+const fn action(command: RunCommand, retention: Duration) -> Action {
     match command {
         RunCommand::Run => Action::Resume,
         RunCommand::Pause => Action::Pause,
@@ -252,7 +252,7 @@ pub(super) const fn action(command: RunCommand, retention: Duration) -> Action {
 }
 
 /// Whether gossip shows that a node has the run, and undoes its work.
-pub(super) async fn is_undoing(task: &TaskRef) -> Result<bool, NodeClosed> {
+async fn is_undoing(task: &TaskRef) -> Result<bool, NodeClosed> {
     let Some(entry) = task.active() else { return Ok(false) };
     let known =
         task.node.read(move |it| it.machine().command_of(&entry.name, entry.run.uuid)).await?;
@@ -260,10 +260,7 @@ pub(super) async fn is_undoing(task: &TaskRef) -> Result<bool, NodeClosed> {
 }
 
 /// The action for a task whose kind comes from gossip.
-pub(super) async fn action_of_active(
-    task: &TaskRef,
-    command: RunCommand,
-) -> Result<Action, NodeClosed> {
+async fn action_of_active(task: &TaskRef, command: RunCommand) -> Result<Action, NodeClosed> {
     let (name, run) = (task.name.clone(), task.active().map(|entry| entry.run));
     let kind = task.node.read(move |it| it.machine().kind_of(&name, run?).cloned()).await?;
     Ok(action(command, kind.map_or(retention(None), |kind| task.node.retention_of(&kind))))

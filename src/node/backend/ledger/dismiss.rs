@@ -1,15 +1,15 @@
-//! Dismissing failures with a ledger: `Ledger::dismiss` marks their rows.
+//! Dismissing failures with a store: `Store::dismiss` marks their rows.
 
 use std::slice;
 
 use tokio::time::{sleep, timeout};
 
-use super::LedgerBackend;
+use super::StoreBackend;
 use super::retry::WRITE_RETRY_DELAY;
 use crate::inspect::BulkProgress;
 use crate::inspect::bulk::Pass;
 use crate::inspect::words::count;
-use crate::node::backend::cluster::dismiss::{self, UNSUPPORTED, check_failed, unsupported};
+use crate::node::backend::cluster::dismiss::{self, check_failed};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError};
 use crate::node::shared::records::task_state;
@@ -20,7 +20,7 @@ use crate::store::{Applied, Filter};
 /// The number of failures that one request dismisses.
 const BATCH: usize = 1000;
 
-impl LedgerBackend {
+impl StoreBackend {
     pub(super) async fn dismiss_one(&self, task: &TaskRef) -> Result<(), HandleError> {
         let attempts = async {
             let mut may_have_written = false;
@@ -34,8 +34,7 @@ impl LedgerBackend {
                 check_failed(summary.status.state().map_or(TaskState::Running, task_state))?;
                 dismiss::check_undone(&summary.note)?;
                 match self.0.client.dismiss(slice::from_ref(&summary)).await {
-                    Ok(None) => return Err(unsupported()),
-                    Ok(Some(applied)) if applied.changed > 0 || summary.dismissed => return Ok(()),
+                    Ok(applied) if applied.changed > 0 || summary.dismissed => return Ok(()),
                     answer => may_have_written |= answer.is_err(),
                 }
                 sleep(WRITE_RETRY_DELAY).await;
@@ -64,9 +63,7 @@ impl LedgerBackend {
         if failures.is_empty() {
             return Ok(last);
         }
-        let applied = self.0.client.dismiss(&failures).await?;
-        let Applied { changed, locked, .. } =
-            applied.ok_or_else(|| RunError::Refused(UNSUPPORTED.to_owned()))?;
+        let Applied { changed, locked, .. } = self.0.client.dismiss(&failures).await?;
         progress.changed += changed;
         if locked > 0 && pass == Pass::BacklogAgain {
             let tasks = count(locked, "task", "tasks");

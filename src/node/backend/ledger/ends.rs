@@ -1,6 +1,6 @@
-//! Waits for a run to end in the ledger.
+//! Waits for a run to end in the store.
 //!
-//! Gossip brings most ends. A caller that has waited for a moment also has the ledger watch the run.
+//! Gossip brings most ends. A caller that has waited for a moment also has the store watch the run.
 //! The node's polls then report the end, so the caller sends no further request until then.
 
 use std::future::pending;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::LedgerBackend;
+use super::StoreBackend;
 use crate::node::backend::output::RECORD_POLL_BACKOFF;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{NodeClosed, OutputError};
@@ -33,7 +33,7 @@ const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A store that has failed for this long has an outage, and not just a broken connection.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 
-impl LedgerBackend {
+impl StoreBackend {
     /// Waits until the run has ended, and returns its record. None if gossip has to answer instead:
     /// the task is not in the store, or has ended while the store is unavailable.
     pub(super) async fn wait_for_end(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
@@ -187,9 +187,8 @@ impl EndWatch<'_> {
     /// after this node has lost its link to the owner.
     async fn until_gossip_is_outdated(&mut self, task: &TaskRef) {
         self.pause = ACTIVE_WATCH_DELAY;
-        while let Some(Entry { run, in_store: true, .. }) = task.active()
-            && self.next(Some(run.uuid)).await != Some(Watched::Unsupported)
-        {
+        while let Some(Entry { run, in_store: true, .. }) = task.active() {
+            self.next(Some(run.uuid)).await;
             let summary = self.client.describe(self.name).await.ok().flatten();
             let has_ended = match summary.filter(|it| it.run == run.uuid).map(|it| it.status) {
                 // The owner may be retrying the run, and not have claimed it yet.

@@ -1,10 +1,9 @@
-//! A store with a [`Ledger`](crate::store::Ledger). The task's row decides, in every stage of a run.
+//! The backend of a node with a store. The task's row decides, in every stage of a run.
 //! Kinds in another mode than `external` have no row, and use the cluster's code.
 
 mod commands;
 mod dismiss;
 mod ends;
-mod older;
 mod quiet;
 mod retry;
 mod sleepers;
@@ -25,7 +24,7 @@ use super::messages::Wake;
 use super::retry::{Failure, FailureRecord, Found, continue_in_gossip};
 use super::signals::signal_in_gossip;
 use super::starts::NewRun;
-use super::store::{self, StoreAccess, StoreBackend};
+use super::store::StoreAccess;
 use super::task::TaskRef;
 use super::{Backend, Committed, Inspection, Operations, Sampled, cluster, inbox};
 use crate::checkpoint::envelope;
@@ -42,7 +41,6 @@ use crate::node::shared::unlinked::Unlinked;
 use crate::registry::Entry;
 use crate::rules::branch::Header;
 use crate::rules::claim::{RunCommand, Spec};
-use crate::rules::compat::Feature;
 use crate::rules::controls::ControlChange;
 use crate::rules::family::split_position;
 use crate::rules::ids::{Kind, Name};
@@ -50,27 +48,27 @@ use crate::rules::inbox::StoredSignal;
 use crate::rules::nodes::Nodes;
 use crate::rules::rates::{Permits, Rate};
 use crate::rules::timeline::{CommandLog, FlowRecord};
-use crate::store::client::{node_of, retention};
+use crate::store::client::retention;
 use crate::store::{
-    Action, ActiveRuns, Answer, Applied, Command, Count, Enqueue, Filter, INBOX_FULL, Listing,
-    MAX_PAYLOAD, Record, State, Status, Summary, Work,
+    Action, ActiveRuns, Answer, Applied, Command, Count, Enqueue, Filter, Listing, MAX_PAYLOAD,
+    Record, State, Status, Summary, Work,
 };
 use crate::task::Cx;
 use crate::task::codec::Limits;
 use crate::task::last::Ending;
 use crate::task::signals::is_full;
 
-/// The number of runs that one statement changes in a ledger.
-const LEDGER_BATCH: usize = 2000;
+/// The number of runs that one statement changes.
+const STATEMENT_BATCH: usize = 2000;
 
-pub(super) struct LedgerBackend(pub(super) StoreAccess);
+pub(super) struct StoreBackend(pub(super) StoreAccess);
 
 #[async_trait]
-impl Operations for LedgerBackend {
+impl Operations for StoreBackend {
     // Starts.
 
     async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
-        store::start(self, spec, again).await
+        self.start_or_join(spec, again).await
     }
 
     async fn enqueue(&self, spec: Spec, how: Enqueue) -> Result<(Uuid, Kind), RunError> {
@@ -116,22 +114,11 @@ impl Operations for LedgerBackend {
     }
 
     async fn command(&self, task: &TaskRef, command: RunCommand) -> Result<(), HandleError> {
-        if command == RunCommand::CancelWithoutUndo && !self.0.client.keeps_undos() {
-            return match cluster::commands::command_in_gossip(task, command).await {
-                Err(HandleError::Unknown | HandleError::Ended) => {
-                    self.command(task, RunCommand::Cancel).await
-                }
-                result => result,
-            };
-        }
-        match self.has_versions().await? {
-            true => self.versioned_command(task, command).await,
-            false => self.command_through_gossip(task, command).await,
-        }
+        self.versioned_command(task, command).await
     }
 
     async fn failure(&self, task: &TaskRef) -> Result<Found, HandleError> {
-        match self.failure_in_ledger(task).await? {
+        match self.failure_in_store(task).await? {
             Some(found) => Ok(found),
             None => cluster::retry::failure(self, task).await,
         }
@@ -186,7 +173,7 @@ impl Operations for LedgerBackend {
                     inbox::is_repetition(&task.node, (&task.name, Some(run)), signal).await;
                 is_known.then_some(true).ok_or(SignalError::Ended)
             }
-            Ok(answer) if answer == INBOX_FULL => Err(SignalError::Full),
+            Ok(Answer::InboxFull) => Err(SignalError::Full),
             Ok(_) => Err(HandleError::Superseded.into()),
             Err(RunError::Closed(closed)) => Err(closed.into()),
             Err(_) => Err(SignalError::TimedOut),
@@ -201,10 +188,6 @@ impl Operations for LedgerBackend {
         if !self.0.takes(&next.kind) {
             return inbox::forward(self, (next, kind), signal).await;
         }
-        if !self.0.client.passes_signals_on() {
-            let why = "`or_follow_up` needs a ledger that implements `Ledger::passes_signals_on`";
-            return Err(RunError::Refused(why.to_owned()).into());
-        }
         if inbox::is_repetition(&self.0.node, (&next.name, None), signal).await {
             return Ok(());
         }
@@ -215,10 +198,7 @@ impl Operations for LedgerBackend {
             Ok(Answer::Run(_, running)) => {
                 Err(HandleError::OtherKind { name, running, asked }.into())
             }
-            Ok(Answer::HeldBy(older)) => {
-                Err(node_of(&older).map_or(SignalError::TimedOut, SignalError::OlderNode))
-            }
-            Ok(answer) if answer == INBOX_FULL => Err(SignalError::Full),
+            Ok(Answer::InboxFull) => Err(SignalError::Full),
             Err(RunError::Closed(closed)) => Err(closed.into()),
             _ => Err(SignalError::TimedOut),
         }
@@ -243,13 +223,8 @@ impl Operations for LedgerBackend {
 
     // Many tasks.
 
-    async fn check_bulk(&self, command: BulkCommand) -> Result<(), RunError> {
-        // An older node would take the failure in its memory for the newer fact, and store it again.
-        if command == BulkCommand::Retry
-            && let Some(node) = self.0.node.older_node(Feature::StoreRetries).await?
-        {
-            return Err(RunError::OlderNode { feature: "a retry by filter", node });
-        }
+    /// The rows show the tasks of absent nodes too.
+    async fn check_bulk(&self, _: BulkCommand) -> Result<(), RunError> {
         Ok(())
     }
 
@@ -277,11 +252,9 @@ impl Operations for LedgerBackend {
                     .map_or(retention(None), |kind| self.0.node.retention_of(kind)),
             },
         };
-        let filter = Filter { limit: LEDGER_BATCH, ..filter };
-        let Applied { changed, locked, still_paused, last } = match self.has_versions().await? {
-            true => self.command_rows(&filter, &action, pass).await?,
-            false => self.0.client.apply_all(&filter, &action).await?,
-        };
+        let filter = Filter { limit: STATEMENT_BATCH, ..filter };
+        let Applied { changed, locked, still_paused, last } =
+            self.command_rows(&filter, &action, pass).await?;
         progress.changed += changed;
         if locked > 0 && pass == Pass::BacklogAgain {
             progress.fail(
@@ -300,7 +273,7 @@ impl Operations for LedgerBackend {
         Ok(last)
     }
 
-    /// Writes the change to the ledger: `Ledger::control`. The other nodes see a new version of the
+    /// Writes the change to the store. The other nodes see a new version of the
     /// controls in their next poll.
     async fn change_controls(&self, change: ControlChange) -> Result<(), ControlError> {
         self.0.client.control(&change).await?;
@@ -322,7 +295,7 @@ impl Operations for LedgerBackend {
 }
 
 #[async_trait]
-impl Inspection for LedgerBackend {
+impl Inspection for StoreBackend {
     fn node(&self) -> &Arc<LocalNode> {
         &self.0.node
     }
@@ -335,19 +308,11 @@ impl Inspection for LedgerBackend {
     }
 
     async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
-        self.has_versions().await
+        Ok(true)
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         self.0.client.trouble().map_or(Ok(()), Err)?;
-        if filter.failed_only_with_undos && !self.0.client.keeps_undos() {
-            let states =
-                Vec::from_iter(filter.states.iter().copied().filter(|it| *it != State::Failed));
-            return match states.is_empty() {
-                true => Ok(Listing::default()),
-                false => Ok(self.0.client.list(&Filter { states, ..filter.clone() }).await?),
-            };
-        }
         Ok(self.0.client.list(filter).await?)
     }
 
@@ -424,8 +389,7 @@ impl Inspection for LedgerBackend {
         if info.kind.as_ref().is_some_and(|kind| !self.0.takes(kind)) {
             return inbox::unread_signals(self, info).await;
         }
-        // Another ledger takes the reads of a run's last step for unread.
-        if !client.passes_signals_on() || client.trouble().is_some() {
+        if client.trouble().is_some() {
             return None;
         }
         let unread = client.signals(&info.name, info.run.uuid, Vec::new()).await.ok()?;
@@ -473,7 +437,7 @@ impl Inspection for LedgerBackend {
     }
 }
 
-impl LedgerBackend {
+impl StoreBackend {
     /// The store's summary of the caller's run.
     async fn summary(&self, task: &TaskRef) -> Result<Option<Summary>, HandleError> {
         let (client, name) = (&self.0.client, &task.name);

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::LedgerBackend;
+use super::StoreBackend;
 use crate::node::wire::question::Question;
-use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Gone;
 use crate::rules::rows::BEAT_INTERVAL;
@@ -18,7 +17,7 @@ const REVEAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most rows that are searched for the quiet runs of stopped peers, newest first.
 const MAX_SEARCHED_ROWS: usize = 10_000;
 
-impl LedgerBackend {
+impl StoreBackend {
     /// Asks all peers for their quiet runs, or for `only` this one if its row has a node and gossip does not.
     pub(super) async fn ask_for_quiet_runs(&self, only: Option<&Summary>) {
         let node = &self.0.node;
@@ -32,7 +31,7 @@ impl LedgerBackend {
         let is_asked =
             |it: &SessionId| *it != node.session && owner.as_ref().is_none_or(|owner| owner == it);
         let fetch = async {
-            let peers = node.read(|it| it.sessions_with(Feature::QuietRuns)).await.ok()?;
+            let peers = node.present().await.ok()?;
             let question = Question::Reveal(only.map(|row| row.name.clone()));
             let questions = peers.into_iter().filter(is_asked).map(|to| (to, question.clone()));
             node.inquire_all(Vec::from_iter(questions)).await.ok()?;

@@ -1,37 +1,31 @@
-//! Retries with a ledger. The run goes through the queue again.
+//! Retries with a store. The run goes through the queue again.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::{LEDGER_BATCH, LedgerBackend};
+use super::{STATEMENT_BATCH, StoreBackend};
 use crate::checkpoint::envelope;
 use crate::node::backend::bulk::AT_ONCE;
-use crate::node::backend::retry::{Failure, FailureRecord, Found, is_flow, no_rewinds};
+use crate::node::backend::retry::{Failure, FailureRecord, Found, is_flow};
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::{HandleError, RunError};
 use crate::registry::TaskState;
 use crate::rules::aside;
 use crate::rules::branch::Header;
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, RunId};
 use crate::store::{Action, Checkpoint, Command, End, Filter, State, Status, StoreError, Summary};
 
 /// The delay before another attempt, if a transaction has locked the row or the store has failed.
 pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-impl LedgerBackend {
+impl StoreBackend {
     /// Returns `None` if gossip has to handle the retry.
-    pub(super) async fn failure_in_ledger(
+    pub(super) async fn failure_in_store(
         &self,
         task: &TaskRef,
     ) -> Result<Option<Found>, HandleError> {
-        let is_known = task.node.registry().get(&task.name).is_some();
-        // An older node would take the failure in its memory for the newer fact, and store it again.
-        if is_known && task.node.older_node(Feature::StoreRetries).await?.is_some() {
-            return Ok(None);
-        }
         let Some(summary) = self.summary(task).await? else { return Ok(None) };
         let halted = |state, note| Ok(Some(Found::Halted(HandleError::not_failed(state, note))));
         match summary.status {
@@ -99,11 +93,10 @@ impl LedgerBackend {
         let mut may_have_written = false;
         loop {
             match self.0.client.retry_from(failure, checkpoint).await {
-                Ok(None) => return Err(no_rewinds()),
-                Ok(Some(applied)) if applied.changed > 0 => return Ok(()),
-                Ok(Some(applied)) if applied.locked > 0 => {}
-                Ok(Some(_)) if may_have_written => return Err(HandleError::TimedOut),
-                Ok(Some(_)) => return Err(HandleError::Superseded),
+                Ok(applied) if applied.changed > 0 => return Ok(()),
+                Ok(applied) if applied.locked > 0 => {}
+                Ok(_) if may_have_written => return Err(HandleError::TimedOut),
+                Ok(_) => return Err(HandleError::Superseded),
                 Err(_) => may_have_written = true,
             }
             sleep(WRITE_RETRY_DELAY).await;
@@ -118,12 +111,12 @@ impl LedgerBackend {
                 states: vec![State::Failed],
                 folded: true,
                 after: names.last().cloned(),
-                limit: LEDGER_BATCH,
+                limit: STATEMENT_BATCH,
                 ignores_total: true,
                 ..Filter::default()
             };
             let runs = self.0.client.list(&filter).await.map_err(refused)?.runs;
-            let is_last = runs.len() < LEDGER_BATCH;
+            let is_last = runs.len() < STATEMENT_BATCH;
             names.extend(runs.into_iter().map(|run| run.name));
             if is_last {
                 return Ok(names);
@@ -136,7 +129,7 @@ impl LedgerBackend {
         &self,
         filter: &Filter,
     ) -> Result<Option<Vec<(Name, Option<Summary>)>>, RunError> {
-        let batch = Filter { limit: LEDGER_BATCH, ignores_total: true, ..filter.clone() };
+        let batch = Filter { limit: STATEMENT_BATCH, ignores_total: true, ..filter.clone() };
         let mut runs = self.0.client.list(&batch).await?.runs;
         runs.retain(|run| !run.kind.is_internal());
         if runs.iter().all(|run| self.is_simple(run)) {

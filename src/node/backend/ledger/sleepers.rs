@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::LedgerBackend;
+use super::StoreBackend;
 use crate::checkpoint::envelope;
 use crate::node::shared::board::Board;
 use crate::post::attachment::own_state;
@@ -62,7 +62,7 @@ struct Lap {
 }
 
 impl Sleepers {
-    pub(in crate::node::backend) fn new(LedgerBackend(store): &LedgerBackend) -> Self {
+    pub(in crate::node::backend) fn new(StoreBackend(store): &StoreBackend) -> Self {
         let (node, board) = (&store.node, Arc::clone(&store.node.board));
         let own = node.kinds.versions().into_keys();
         Self {
@@ -83,7 +83,7 @@ impl Sleepers {
 
     /// Works until the node has ended.
     pub(in crate::node::backend) async fn run(self) {
-        if self.own.is_empty() || !self.client.passes_signals_on() {
+        if self.own.is_empty() {
             return;
         }
         let mut views = self.board.views();

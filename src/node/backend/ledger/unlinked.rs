@@ -1,4 +1,4 @@
-//! Answers from the ledger in the place of a node that this node cannot ask.
+//! Answers from the store in the place of a node that this node cannot ask.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::LedgerBackend;
+use super::StoreBackend;
 use crate::checkpoint::envelope;
 use crate::node::backend::Committed;
 use crate::node::backend::task::TaskRef;
@@ -18,7 +18,7 @@ use crate::rules::io::Gone;
 use crate::store::client::{node_of, session_text};
 use crate::store::{Session, Summary};
 
-impl LedgerBackend {
+impl StoreBackend {
     /// `None` if the store does not answer within a second.
     pub(super) async fn read_unlinked(&self) -> Option<Vec<Unlinked>> {
         if self.0.client.trouble().is_some() {

@@ -17,7 +17,6 @@ use crate::inspect::scope::{Scope, time_of};
 use crate::node::backend::Inspection;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::mail::MailError;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::rules::later::grows;
@@ -94,7 +93,7 @@ impl Inspection for QueueBackend {
         &self.queue.node
     }
 
-    /// Lists the queue's tasks, as [`Ledger::list`](crate::store::Ledger::list) does a store's.
+    /// Lists the queue's tasks, as `Store::list` does a store's.
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {
         let wants = |state| filter.states.is_empty() || filter.states.contains(&state);
         let mut selection = Selection {
@@ -131,7 +130,7 @@ impl Inspection for QueueBackend {
         }
     }
 
-    /// Counts the queue's tasks, as [`Ledger::counts`](crate::store::Ledger::counts) does a store's.
+    /// Counts the queue's tasks, as `Store::counts` does a store's.
     async fn count(&self) -> Result<Vec<Count>, RunError> {
         let page = self.query_queue(Query::Count, Instant::now() + QUERY_TIMEOUT).await?;
         let state = |is_cancelled| if is_cancelled { State::Cancelled } else { State::Waiting };
@@ -159,12 +158,8 @@ impl QueueBackend {
             return Ok(Page::default());
         }
         let ask = QueueCall::new(&self.queue.name, None, Action::Query(query));
-        match self.call(until.saturating_duration_since(Instant::now()), ask).await {
-            Ok(page) => Ok(page),
-            // An older task replies as if to a read, which is no page.
-            Err(MailError::Refused { .. }) => Ok(Page::default()),
-            Err(_) => Err(RunError::TimedOut),
-        }
+        let page = self.call(until.saturating_duration_since(Instant::now()), ask).await;
+        page.map_err(|_| RunError::TimedOut)
     }
 }
 

@@ -21,7 +21,7 @@ struct Ended {
     kind: Kind,
     run: RunId,
     is_cancelled: bool,
-    is_in_ledger: bool,
+    is_in_store: bool,
 }
 
 impl dyn Backend {
@@ -68,14 +68,14 @@ impl dyn Backend {
                 kind: row.kind,
                 run: RunId { number: 0, uuid: row.run },
                 is_cancelled: row.status == Status::Cancelled,
-                is_in_ledger: true,
+                is_in_store: true,
             },
             (None, Some(entry)) if entry.is_final() => {
                 let (name, run) = (name.clone(), entry.run);
                 let kind = node.read(move |it| it.machine().kind_of(&name, run).cloned()).await?;
                 let Some(kind) = kind else { return Ok(None) };
                 let is_cancelled = entry.state == TaskState::Cancelled;
-                Ended { kind, run, is_cancelled, is_in_ledger: false }
+                Ended { kind, run, is_cancelled, is_in_store: false }
             }
             _ => return Ok(None),
         };
@@ -94,7 +94,7 @@ impl dyn Backend {
                 command("retry", task.name.as_str())
             ))
         };
-        let last = match ended.is_in_ledger {
+        let last = match ended.is_in_store {
             true => {
                 let bytes = self.kept_checkpoint(&task.name, ended.run.uuid).await;
                 let bytes = bytes.map_err(refused)?.ok_or_else(gone)?;

@@ -20,12 +20,10 @@ use super::task::TaskRef;
 use super::{Backend, cluster};
 use crate::inspect::scope::children_prefix;
 use crate::node::shared::command::Continuation;
-use crate::node::shared::error::{HandleError, RunError};
+use crate::node::shared::error::HandleError;
 use crate::node::shared::local::LocalNode;
 use crate::registry::Entry;
-use crate::rules::aside;
 use crate::rules::branch::Header;
-use crate::rules::compat::Feature;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::{Kind, Name, RunId};
 use crate::store::{Status, Summary};
@@ -238,13 +236,6 @@ async fn plan(
     failure: &Failure,
     from: Option<&str>,
 ) -> Result<RetryPlan, HandleError> {
-    // An older node would give the run other idempotency keys.
-    if aside::is_set_aside(&task.name, failure.run)
-        && let Some(node) = task.node.older_node(Feature::SetAside).await?
-    {
-        let older = RunError::OlderNode { feature: "the retry of a run that was set aside", node };
-        return Err(HandleError::Refused(older.to_string()));
-    }
     let request = RetryRequest {
         name: &task.name,
         run: failure.run,
@@ -305,14 +296,12 @@ pub(super) async fn continue_in_gossip(
             let last = rewound.or(failure.header.zip(failure.state));
             cluster::retry::continue_run(task, &entry, last, how).await
         }
-        _ => Err(no_rewinds()),
+        _ => {
+            let why = "a retry from a step needs the run's record in the store, which does not show the \
+                       failure: try again, or start a new run";
+            Err(HandleError::Refused(why.to_owned()))
+        }
     }
-}
-
-pub(super) fn no_rewinds() -> HandleError {
-    let why = "a retry from a step needs a store that implements `Ledger::retry_from`, and no node \
-               of a release before 0.2.0: start a new run instead";
-    HandleError::Refused(why.to_owned())
 }
 
 /// Whether a kind is a flow. `None` if this node does not register it.

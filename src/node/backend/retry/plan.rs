@@ -62,7 +62,7 @@ impl RetryRequest<'_> {
             doubt: None,
             needs_culprit: false,
             parent: (name.clone(), run),
-            // A checkpoint of 0.2.0 does not say whether the run has children.
+            // A checkpoint that 0.2.0 has stored does not say whether the run has children.
             awaited: (handled.or_else(|| culprit.as_ref().map(|_| ChildKeys::default())))
                 .map_or(Awaited::None, Awaited::AllBut),
             culprit,

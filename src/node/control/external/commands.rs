@@ -1,7 +1,7 @@
 //! Keeps the commands in gossip and in the store's rows equal: the higher version wins (Rule 23).
 //!
-//! The row is nearly always ahead. Gossip is ahead after an outage, after a failover that has lost a
-//! write, and after a command from an older node.
+//! The row is nearly always ahead. Gossip is ahead after an outage, and after a failover that has lost
+//! a write.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl Control {
         let Some((_, version)) = known.filter(|(command, _)| *command == RunCommand::Pause) else {
             return;
         };
-        if version < FIRST_TIMED || !stored.client.versions_commands() {
+        if version < FIRST_TIMED {
             stored.client.send(Write { name: name.clone(), run, change: Change::Pause }, drop);
         }
         self.write_back(name, run, RunCommand::Pause, version);
@@ -60,7 +60,7 @@ impl Control {
     /// The row ignores the write if it has this version or a later one. A cancel needs no such
     /// write, because it ends the run.
     fn write_back(&self, name: &Name, run: Uuid, run_command: RunCommand, version: u64) {
-        let Some(stored) = self.external.as_ref().filter(|it| it.client.versions_commands()) else {
+        let Some(stored) = &self.external else {
             return;
         };
         let action = match run_command {
@@ -99,7 +99,7 @@ impl Control {
         }
         let (name, run) = (claim.name.clone(), claim.run.uuid);
         let change = match &claim.phase {
-            Phase::Quarantined if stored.client.has_ledger() => {
+            Phase::Quarantined => {
                 let action = Action::Quarantine(crate::error::one_line(&claim.note));
                 return stored.client.send(Command::new(name, run, action), drop);
             }

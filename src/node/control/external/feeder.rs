@@ -178,8 +178,8 @@ impl Driver<'_> {
                 self.claims_review = Some(AbortOnDropHandle::new(review));
             }
             Output::CheckGrants => feeder.read(|it| it.runner.check_holds()).await?,
-            Output::AnnounceBeat { sent_at: sent, reachable, older_node } => {
-                client.saw(sent, reachable, older_node);
+            Output::AnnounceBeat { sent_at: sent, reachable, .. } => {
+                client.saw(sent, reachable);
             }
         }
         Some(())
@@ -192,8 +192,8 @@ impl Feeder {
         let driver = Driver {
             feeder: &self,
             reconciler: Reconciler::new(Settings {
-                has_ledger: self.client.has_ledger(),
-                versions_commands: self.client.versions_commands(),
+                has_ledger: true,
+                versions_commands: true,
                 max_woken: MAX_WOKEN,
                 max_announced: rows::MAX_ANNOUNCED,
                 predecessors,
@@ -220,7 +220,7 @@ impl Feeder {
         };
         let (received, Board { controls, samples, .. }) = (self.now(), &*self.board);
         if poll.beat {
-            self.client.heartbeats.record(&assigned.polled.beats, poll.sent, received.boot);
+            self.client.heartbeats.record(&assigned.beats, poll.sent, received.boot);
         }
         // After a failure, the next poll finds the same difference.
         let knows_controls = assigned.controls_version == controls.version()
@@ -228,7 +228,7 @@ impl Feeder {
         for it in &assigned.unread {
             report_unread(&it.name, it.kind.as_ref(), it.signals);
         }
-        for ((.., work), admitted) in assigned.polled.runs.iter().zip(&assigned.admitted) {
+        for ((.., work), admitted) in assigned.runs.iter().zip(&assigned.admitted) {
             if let Some(waited) = admitted.waited {
                 samples.started(&work.kind, self.clock.wall_ms(), waited);
             }

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use crate::clock::ms;
 use crate::node::control::Control;
 use crate::node::shared::board::Board;
-use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 use crate::rules::rows::BEAT_INTERVAL;
 use crate::store::client::{Client, session_text};
@@ -21,11 +20,11 @@ const MAX_READS: usize = 30;
 impl Control {
     /// Looks for the last ends of a peer that is gone without a goodbye, if this node has watchers.
     pub(crate) fn find_lost_ends(&mut self, session: &SessionId) {
-        let Some(stored) = self.external.as_mut().filter(|it| it.client.has_ledger()) else {
+        let Some(stored) = &mut self.external else {
             return;
         };
         let Some(peer) = self.machine.members().get(session) else { return };
-        if !(peer.supports(Feature::QuietRuns) && self.board.registry.has_watchers()) {
+        if !(peer.has_record() && self.board.registry.has_watchers()) {
             return;
         }
         let silent_for = self.clock.boot().since(peer.heartbeat_at);

@@ -58,8 +58,8 @@ pub(crate) struct Stored {
     feeder: AbortOnDropHandle<()>,
     import: import::Progress,
     outsiders: outsiders::Outsiders,
-    _importer: Option<AbortOnDropHandle<Option<()>>>,
-    _reporter: Option<AbortOnDropHandle<Option<()>>>,
+    _importer: AbortOnDropHandle<Option<()>>,
+    _reporter: AbortOnDropHandle<Option<()>>,
     _writer: AbortOnDropHandle<()>,
     _reader: AbortOnDropHandle<()>,
     /// The lock of `NodeBuilder::single_process`.
@@ -87,13 +87,13 @@ impl Stored {
             freed: freed.clone(),
             started: Instant::now(),
         };
-        let importer = client.has_ledger().then(|| tokio::spawn(feeder.clone().import_all()));
-        let reporter = client.has_ledger().then(|| tokio::spawn(feeder.clone().report_all()));
+        let importer = tokio::spawn(feeder.clone().import_all());
+        let reporter = tokio::spawn(feeder.clone().report_all());
         Self {
             import: import::Progress::default(),
             outsiders: outsiders::Outsiders::default(),
-            _importer: importer.map(AbortOnDropHandle::new),
-            _reporter: reporter.map(AbortOnDropHandle::new),
+            _importer: AbortOnDropHandle::new(importer),
+            _reporter: AbortOnDropHandle::new(reporter),
             client,
             freed,
             ends_drain: false,
@@ -115,11 +115,7 @@ impl Stored {
             self.feeder.abort();
             self.client.end_session().await;
         };
-        let flush = async {
-            if self.client.has_ledger() {
-                board.samples.flush(&self.client).await;
-            }
-        };
+        let flush = board.samples.flush(&self.client);
         let _ = timeout(END_SESSION_TIMEOUT, async { tokio::join!(end_session, flush) }).await;
     }
 }
@@ -128,7 +124,7 @@ impl Stored {
 /// task that moves here can miss a pause (Rule 34).
 async fn write_all(client: Arc<Client>, board: Arc<Board>) {
     let mut backoff = client::FAILURE_BACKOFF;
-    while client.has_ledger() && board.controls.refresh(&client).await.is_err() {
+    while board.controls.refresh(&client).await.is_err() {
         sleep(backoff.next_delay()).await;
     }
     client.write_all().await;
@@ -150,7 +146,7 @@ impl Control {
         let is_new = fresh && from.header().is_none();
         let foreign =
             config.import.is_before_switch() || wrote.is_some_and(|mode| mode != Mode::External);
-        let without_rows = match foreign && config.has_ledger {
+        let without_rows = match foreign {
             true => [self.machine.open_children(spec), vec![spec.clone()]].concat(),
             false => Vec::new(),
         };
@@ -172,7 +168,7 @@ impl Control {
         })
     }
 
-    /// Whether commands for a run that was found on a disk belong in the ledger.
+    /// Whether commands for a run that was found on a disk belong in the store.
     pub(super) fn may_have_row(&self, name: &Name, run: crate::rules::ids::RunId) -> bool {
         let config = self.machine.config();
         config.has_ledger

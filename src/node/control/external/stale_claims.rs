@@ -12,7 +12,6 @@ use crate::node::shared::control_loop::ControlLoop;
 use crate::node::wire::question::Question;
 use crate::registry::Entry;
 use crate::rules::claim::Claim;
-use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 use crate::rules::io::Event;
 use crate::rules::rows::stale::{ClaimReview, ROW_READ_INTERVAL, Verdict};
@@ -75,15 +74,13 @@ impl Control {
     fn overrule_claim(&mut self, claim: Claim) {
         let (owner, question) = (claim.session.clone(), Question::Reveal(Some(claim.name.clone())));
         self.feed(Event::ClaimOverruled(Box::new(claim)));
-        if self.reaches_with(&owner, Feature::QuietRuns) {
-            // The claim comes by gossip, so the reply does not matter.
-            let _ = self.inquire(&owner, question, oneshot::channel().0);
-        }
+        // The claim comes by gossip, so the reply does not matter.
+        let _ = self.inquire(&owner, question, oneshot::channel().0);
     }
 
     /// Notes that a peer's link is back after a break, so that the feeder reviews its claims.
     pub(crate) fn doubt_claims_of(&mut self, session: &SessionId) {
-        if let Some(stored) = self.external.as_mut().filter(|it| it.client.has_ledger()) {
+        if let Some(stored) = &mut self.external {
             stored.relinked.insert(session.clone());
         }
     }

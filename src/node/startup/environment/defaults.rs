@@ -40,7 +40,7 @@ impl Settings {
             );
             return Err(invalid(SEEDS, problem));
         }
-        let has_peers = has_seeds || self.store.is_some() || !self.voters.is_empty();
+        let has_peers = has_seeds || self.has_store() || !self.voters.is_empty();
         if self.listen == DEFAULT_LISTEN && !has_peers {
             self.is_single_process = true;
             if !self.has_own_accept_delay {
@@ -61,11 +61,11 @@ impl Settings {
 
     /// The URL of a database that the node should use, and does not.
     pub(super) fn missing_database<'a>(&self, environment: &'a Environment) -> Option<&'a str> {
-        environment.database_url.as_deref().filter(|_| self.store.is_none() && !self.has_left_store)
+        environment.database_url.as_deref().filter(|_| !self.has_store() && !self.has_left_store)
     }
 
     fn seeds_of(&self, environment: &Environment, listen: SocketAddr) -> Result<Seeds, StartError> {
-        let hosts = match (&environment.seeds, self.store.is_some()) {
+        let hosts = match (&environment.seeds, self.has_store()) {
             (Some(SeedList::Hosts(hosts)), _) => hosts,
             (Some(SeedList::Store), true) => return Ok(Seeds::Store),
             (Some(SeedList::Store), false) => {

@@ -1,8 +1,7 @@
-//! What `handover_admin::run` needs of the environment, and the backoff that the other crates share. This is not part
-//! of the API, but a patch release must keep it, because the crates can be updated separately.
+//! What `handover_admin::run` and the program need of the settings, and the backoff that the other crates share. This
+//! is not part of the API, but a patch release must keep it, because the crates can be updated separately.
 
 use std::cell::Cell;
-use std::sync::Arc;
 
 use super::Environment;
 pub use super::values::{Variables, invalid};
@@ -11,7 +10,6 @@ pub use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::node::startup::builder::NodeBuilder;
 use crate::node::startup::settings::Settings;
 pub use crate::rules::backoff::Backoff;
-use crate::store::MemoryStore;
 
 /// The variable of [`database_url`].
 pub const DATABASE_URL: &str = super::DATABASE_URL;
@@ -37,6 +35,15 @@ pub fn keep_accept_delay(builder: &mut NodeBuilder) {
     builder.0.has_own_accept_delay = true;
 }
 
+/// [`NodeBuilder::explain`], as if the builder had a store.
+///
+/// # Errors
+/// The same as for `explain`.
+pub fn explain_with_store(mut builder: NodeBuilder) -> Result<Vec<String>, StartError> {
+    builder.0.assumes_store = true;
+    builder.explain()
+}
+
 /// Checks the variables as `start` will once the database is connected, which can take a minute.
 ///
 /// # Errors
@@ -55,7 +62,6 @@ pub fn check_before_connecting(builder: &mut NodeBuilder) -> Result<(), StartErr
     };
     let rehearsal = Settings {
         environment: Some(Box::new(environment)),
-        store: Some(Arc::new(MemoryStore::default())),
         node_id: settings.node_id.clone(),
         listen: settings.listen.clone(),
         advertise: settings.advertise.clone(),
@@ -66,7 +72,7 @@ pub fn check_before_connecting(builder: &mut NodeBuilder) -> Result<(), StartErr
         voters: settings.voters.clone(),
         ..Settings::new(settings.cluster.clone())
     };
-    match NodeBuilder(rehearsal).explain() {
+    match explain_with_store(NodeBuilder(rehearsal)) {
         Err(error @ StartError::Variable { .. }) => Err(error),
         _ => Ok(()),
     }

@@ -7,7 +7,7 @@ use crate::controls::Target;
 use crate::inspect::{BulkCommand, TaskQuery};
 use crate::rules::claim::Spec;
 use crate::rules::import::ImportStage;
-use crate::store::{Change, Enqueue, Filter, Ledger, MemoryStore, Status, Store, Work, Write};
+use crate::store::{Change, Enqueue, Filter, MemoryStore, Status, Store, Work, Write};
 
 fn new_store() -> MemoryStore {
     MemoryStore::with_clock(Arc::new(TokioClock))
@@ -500,7 +500,7 @@ async fn a_queued_run_gets_the_row_of_its_finished_predecessor() {
     let spec = Spec { name: name.clone(), run, kind, args, nodes: None, context: None };
     let never = Enqueue { not_before_ms: Some(Enqueue::LATEST_MS), ..Enqueue::default() };
     let change = Change::Enqueue(Work::of(&spec), never);
-    store.write("peer", &[Write { name: name.clone(), run: run.uuid, change }]).await.unwrap();
+    store.write("peer", "", &[Write { name: name.clone(), run: run.uuid, change }]).await.unwrap();
 
     cluster.until_stage(ImportStage::Done).await;
     let row = store.describe(&name).await.unwrap().unwrap();

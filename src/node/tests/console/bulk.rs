@@ -119,11 +119,11 @@ async fn a_waiting_parent_obeys_a_cancel_that_no_poll_reports() {
         it.enqueue("family", 1, parent, Enqueue::default()).await;
         it.until_counts(|counts| counts.waiting >= 8).await;
         sleep(SECOND * 3).await;
-        // A command without a version, as from 0.2.0, leaves no notice for the keeper.
+        // A command without a version leaves no notice for the keeper.
         let parent = it.node().whereis("family/0").unwrap();
         let cancel = crate::store::Action::Cancel { retention: SECOND * 3600 };
         let command = crate::store::Command::new(parent.name, parent.run.uuid, cancel);
-        crate::store::Ledger::apply(store, "older", &[command]).await.unwrap();
+        crate::store::Store::apply(store, "other", &[command]).await.unwrap();
         it.until_counts(|counts| counts.cancelled == 21).await;
         assert_eq!(it.calls_since("handled", begun), []);
     })

@@ -16,7 +16,7 @@ impl Shop {
         let run = self.store.describe(&name).await.unwrap().unwrap().run;
         let change =
             Change::End { held: None, end: End::Cancelled, checkpoint: None, retention: HOUR };
-        self.store.write("user", &[Write { name, run, change }]).await.unwrap();
+        self.store.write("user", "", &[Write { name, run, change }]).await.unwrap();
     }
 }
 

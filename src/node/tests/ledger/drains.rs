@@ -38,7 +38,8 @@ async fn late_request_does_not_restore_the_session_of_a_node_that_has_left() {
             sleep(uptime).await;
             node.leave().await.unwrap();
             sleep(Duration::from_secs(1)).await;
-            let polled = store.poll("next", &Poll { beat: true, ..Poll::default() }).await.unwrap();
+            let polled =
+                store.poll("next", "", &Poll { beat: true, ..Poll::default() }, &[]).await.unwrap();
             assert_eq!(polled.beats, [("next".to_owned(), 1)], "{seeds:?}, after {uptime:?}");
         }
     }

@@ -18,7 +18,7 @@ async fn enqueue(shop: &Shop, names: &[String], work_s: u64) -> Vec<Write> {
         change: Change::Enqueue(work.clone(), Enqueue::default()),
     };
     let writes: Vec<_> = names.iter().map(write).collect();
-    shop.store.write("user", &writes).await.unwrap();
+    shop.store.write("user", "", &writes).await.unwrap();
     writes
 }
 
@@ -41,16 +41,13 @@ async fn lone_node(shop: &Shop, connection: &Connection) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_start_without_a_write_unless_the_ledger_is_older() {
-    for (has_versions, claims) in [(true, 0), (false, 300)] {
-        let shop = Shop::new();
-        let mut connection = Connection::to(&shop.store);
-        connection.has_versions = has_versions;
-        let (_a, jobs) = (lone_node(&shop, &connection).await, names("job", 300));
-        enqueue(&shop, &jobs, 0).await;
-        until_finished(&shop, &jobs).await;
-        assert_eq!(connection.claims.load(Ordering::Relaxed), claims);
-    }
+async fn jobs_start_without_a_write() {
+    let shop = Shop::new();
+    let connection = Connection::to(&shop.store);
+    let (_a, jobs) = (lone_node(&shop, &connection).await, names("job", 300));
+    enqueue(&shop, &jobs, 0).await;
+    until_finished(&shop, &jobs).await;
+    assert_eq!(connection.claims.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test(start_paused = true)]

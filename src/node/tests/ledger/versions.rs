@@ -23,10 +23,8 @@ impl Shop {
     }
 
     /// Two linked nodes, each with its connection. The first runs the busy task `t`.
-    async fn connected_pair(&self, has_versions: bool) -> [(Node, Connection); 2] {
-        let mut to_store = [Connection::to(&self.store), Connection::to(&self.store)];
-        to_store.iter_mut().for_each(|it| it.has_versions = has_versions);
-        let [of_a, of_b] = to_store;
+    async fn connected_pair(&self) -> [(Node, Connection); 2] {
+        let [of_a, of_b] = [Connection::to(&self.store), Connection::to(&self.store)];
         let a = self.node_with("a", None, of_a.clone()).await;
         a.run::<Planned>("t", busy()).await.unwrap();
         let b = self.node_with("b", Some(&a), of_b.clone()).await;
@@ -135,7 +133,7 @@ async fn a_cancel_by_filter_ends_a_paused_task_on_a_node_that_has_long_been_full
 #[tokio::test(start_paused = true)]
 async fn a_command_during_an_outage_reaches_a_running_task_and_later_its_row() {
     let shop = Shop::new();
-    let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+    let [(_a, of_a), (b, of_b)] = shop.connected_pair().await;
     let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
     set_broken(true);
     b.task("t").pause().await.unwrap();
@@ -152,7 +150,7 @@ async fn a_command_during_an_outage_reaches_a_running_task_and_later_its_row() {
 #[tokio::test(start_paused = true)]
 async fn a_copy_that_was_paused_during_an_outage_learns_that_its_run_has_failed() {
     let shop = Shop::new();
-    let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+    let [(_a, of_a), (b, of_b)] = shop.connected_pair().await;
     let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
     set_broken(true);
     b.task("t").pause().await.unwrap();
@@ -162,7 +160,7 @@ async fn a_copy_that_was_paused_during_an_outage_learns_that_its_run_has_failed(
     let name = Name::new("t").unwrap();
     let run = shop.store.describe(&name).await.unwrap().unwrap().run;
     let change = shared::records::ended(End::Failed("a bug".into()), HOUR);
-    shop.store.write("dead", &[Write { name, run, change }]).await.unwrap();
+    shop.store.write("dead", "", &[Write { name, run, change }]).await.unwrap();
     set_broken(false);
     sleep(SECOND * 5).await;
     assert_eq!(b.get::<Planned>("t").state(), Some(TaskState::Failed));
@@ -174,7 +172,7 @@ async fn a_cancel_during_an_outage_outlasts_a_failure() {
     let cases = [(3, false, true), (5, false, true), (5, true, true), (3, true, false)];
     for case @ (cancel_at_s, is_from_peer, is_owner_cut_off) in cases {
         let shop = Shop { stop_grace: SECOND * 10, ..Shop::new() };
-        let [(a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+        let [(a, of_a), (b, of_b)] = shop.connected_pair().await;
         b.cordon().await.unwrap();
         let plan = Plan { work_s: 4, fails: Some(Failure::Fatal), ..Plan::default() };
         let task = a.run::<Planned>("failing", plan).await.unwrap();
@@ -199,7 +197,7 @@ async fn a_cancel_during_an_outage_outlasts_a_failure() {
 async fn the_later_command_wins_between_the_row_and_an_outage() {
     for is_row_later in [true, false] {
         let shop = Shop::new();
-        let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+        let [(_a, of_a), (b, of_b)] = shop.connected_pair().await;
         let web = shop.node("web", None).await;
         web.cordon().await.unwrap();
         let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
@@ -217,7 +215,7 @@ async fn the_later_command_wins_between_the_row_and_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn a_command_from_a_node_that_has_just_started_wins_over_an_earlier_one_in_an_outage() {
     let shop = Shop::new();
-    let [(_a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+    let [(_a, of_a), (b, of_b)] = shop.connected_pair().await;
     let set_broken = |it| [&of_a, &of_b].map(|connection| connection.set_broken(it));
     set_broken(true);
     b.task("t").pause().await.unwrap();
@@ -251,7 +249,7 @@ async fn a_command_in_an_outage_wins_over_a_write_to_the_row_just_before_it() {
 async fn a_command_by_filter_undoes_a_command_that_its_row_still_lacks() {
     for (command, steps) in [(BulkCommand::Resume, true), (BulkCommand::Pause, false)] {
         let shop = Shop::new();
-        let [(a, of_a), (b, of_b)] = shop.connected_pair(true).await;
+        let [(a, of_a), (b, of_b)] = shop.connected_pair().await;
         let c = shop.node("c", Some(&a)).await;
         c.cordon().await.unwrap();
         if !steps {
@@ -287,7 +285,7 @@ async fn a_failed_pause_of_a_kind_is_reported_and_not_sent_again() {
 #[tokio::test(start_paused = true)]
 async fn a_failover_that_loses_a_command_is_repaired_from_gossip() {
     let shop = Shop::new();
-    let [(_a, _), (b, _)] = shop.connected_pair(true).await;
+    let [(_a, _), (b, _)] = shop.connected_pair().await;
     for (pauses, status) in [(true, Status::Paused), (false, Status::Active)] {
         let standby = shop.store.standby();
         if pauses { b.task("t").pause().await } else { b.task("t").resume().await }.unwrap();
@@ -299,21 +297,7 @@ async fn a_failover_that_loses_a_command_is_repaired_from_gossip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ledger_without_versions_gets_its_commands_through_gossip() {
-    let shop = Shop::new();
-    let [(_a, _), (b, _)] = shop.connected_pair(false).await;
-    assert_eq!(b.bulk(BulkCommand::Pause, &TaskQuery::default()).await.unwrap().changed, 1);
-    assert!(!shop.is_stepping("t").await);
-    let row = shop.store.describe(&Name::new("t").unwrap()).await.unwrap().unwrap();
-    assert_eq!((row.status, row.version), (Status::Paused, 0));
-    b.task("t").resume().await.unwrap();
-    assert!(shop.is_stepping("t").await);
-    b.task("t").cancel().await.unwrap();
-    shop.until("t", |status| *status == Status::Cancelled).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn resume_by_filter_reaches_or_reports_a_waking_task_that_an_older_node_has_paused() {
+async fn resume_by_filter_reaches_or_reports_a_waking_task_whose_pause_has_no_version() {
     for (is_keeper_cut_off, changed_and_failed) in [(false, (1, 0)), (true, (0, 1))] {
         let shop = Shop::new();
         let mut connection = Connection::to(&shop.store);
@@ -326,7 +310,7 @@ async fn resume_by_filter_reaches_or_reports_a_waking_task_that_an_older_node_ha
         shop.until_asleep("t").await;
         let row = shop.store.describe(&Name::new("t").unwrap()).await.unwrap().unwrap();
         let pause = crate::store::Command::new(row.name, row.run, crate::store::Action::Pause);
-        shop.store.apply("older", &[pause]).await.unwrap();
+        shop.store.apply("other", &[pause]).await.unwrap();
         sleep(SECOND * 10).await;
         until("it wakes", || worker.whereis("t").is_some_and(|it| it.state == TaskState::Running))
             .await;

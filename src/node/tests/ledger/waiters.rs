@@ -2,7 +2,6 @@
 
 use tokio::task::JoinHandle;
 
-use super::connection::Connection;
 use super::*;
 use crate::store::{Action, Filter};
 
@@ -40,7 +39,7 @@ async fn waiters_with_and_without_a_link_learn_of_each_kind_of_cancellation() {
     for (name, waiters) in waiters {
         if name == "by filter" {
             let all = Filter { limit: 9, ..Filter::default() };
-            shop.store.apply_all(&all, &Action::Cancel { retention: HOUR }).await.unwrap();
+            shop.store.command_all(&all, &Action::Cancel { retention: HOUR }).await.unwrap();
         } else {
             web.task(name).cancel().await.unwrap();
         }
@@ -91,13 +90,4 @@ async fn waiter_is_answered_although_its_gossip_still_shows_the_task_on_a_lost_n
     until("the task resumes", || shop.begun("t").len() == 2).await;
     shop.until("t", Status::is_ended).await;
     result_soon(waiter).await.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn waiter_keeps_asking_a_ledger_that_reports_no_ends() {
-    let shop = Shop::new();
-    let _a = shop.node("a", None).await;
-    let web = builder("web", seeds_of(None), Arc::default()).store(Connection::to(&shop.store));
-    let task = ready(web).await.enqueue::<Planned>("t", sleeper(20), Enqueue::default()).await;
-    timeout(SECOND * 31, task.unwrap().output()).await.unwrap().unwrap();
 }

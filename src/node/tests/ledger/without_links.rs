@@ -10,7 +10,7 @@ use crate::task::signals::Signal;
 const ENDLESS: CountTo = CountTo { end: u64::MAX, pause_ms: 100 };
 const GO: Signal<u64> = Signal::new("go");
 
-/// Reports progress, and sleeps until its signal. Its state is too large for `Ledger::checkpoint`.
+/// Reports progress, and sleeps until its signal. Its state is too large for `Store::checkpoint`.
 struct Export;
 
 impl Task for Export {
@@ -90,7 +90,8 @@ async fn signal_arrives_although_a_delayed_poll_has_taken_its_notice() {
     let signal = StoredSignal::new(1, Name::new("go").unwrap(), vec![7].into());
     let command = Command::new(task.name().unwrap(), run, Action::Signal(signal));
     shop.store.apply("", &[command]).await.unwrap();
-    let delayed = shop.store.assign(&session_text(a.session()), &Poll::default()).await.unwrap();
+    let delayed =
+        shop.store.poll(&session_text(a.session()), "", &Poll::default(), &[]).await.unwrap();
     assert_eq!(delayed.signalled.len(), 1);
     assert_eq!(timeout(Duration::from_secs(5), task.output()).await.unwrap(), Ok(Some(7)));
 }

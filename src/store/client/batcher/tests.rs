@@ -5,18 +5,20 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::*;
 use crate::checkpoint::testing::session;
 use crate::clock::SystemClock;
 use crate::rules::ids::{Kind, Name};
-use crate::store::{Answer, Poll, Polled, Record, Stage, Store, Work, Write};
+use crate::store::proxy::Proxy;
+use crate::store::{MemoryStore, Record, Stage, Work};
 
 /// A store that has only single reads. The record of a number has that number as its run.
 #[derive(Debug)]
 struct OneConnection {
+    store: MemoryStore,
     connection: Semaphore,
     round_trip: Duration,
     /// This many of the first reads fail.
@@ -25,16 +27,12 @@ struct OneConnection {
 }
 
 #[async_trait]
-impl Store for OneConnection {
-    async fn write(&self, _: &str, _: &[Write]) -> Answered<Vec<Answer>> {
-        Ok(Vec::new())
+impl Proxy for OneConnection {
+    fn inner(&self) -> &MemoryStore {
+        &self.store
     }
 
-    async fn poll(&self, _: &str, _: &Poll) -> Answered<Polled> {
-        Ok(Polled::default())
-    }
-
-    async fn read(&self, name: &Name) -> Answered<Option<Record>> {
+    async fn on_read(&self, name: &Name) -> Answered<Option<Record>> {
         let _turn = self.connection.acquire().await;
         sleep(self.round_trip).await;
         if self.reads.fetch_add(1, Ordering::Relaxed) < self.failures {
@@ -45,10 +43,6 @@ impl Store for OneConnection {
         let work = Work { kind: Kind::new("k").unwrap(), args, nodes };
         Ok(Some(Record { run, work, stage: Stage::Started }))
     }
-
-    fn wakes(&self) -> watch::Receiver<()> {
-        watch::channel(()).1
-    }
 }
 
 /// Reads all names at once. Returns the numbers that were found, and the number of the store's reads.
@@ -58,7 +52,13 @@ async fn burst(
     names: impl IntoIterator<Item = impl ToString>,
 ) -> (Vec<Option<u128>>, u64) {
     let (connection, reads) = (Semaphore::new(1), AtomicU64::new(0));
-    let store = Arc::new(OneConnection { connection, round_trip, failures, reads });
+    let store = Arc::new(OneConnection {
+        store: MemoryStore::default(),
+        connection,
+        round_trip,
+        failures,
+        reads,
+    });
     let client = Client::new(
         store.clone(),
         (&session("a"), "r1".into()),

@@ -10,7 +10,7 @@ use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Epoch;
 use crate::rules::rows;
 use crate::store::memory::Tables;
-use crate::store::{Answer, Assigned, Change, Enqueue, Held, Poll, Work, Write};
+use crate::store::{Answer, Change, Enqueue, Held, Poll, Polled, Work, Write};
 
 pub(super) const RUN: Uuid = Uuid::from_u128(1);
 pub(super) static NAME: LazyLock<Name> = LazyLock::new(|| Name::new("task").unwrap());
@@ -28,7 +28,7 @@ pub(super) enum Request {
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(super) enum Reply {
-    Poll(Hashed<Assigned>),
+    Poll(Hashed<Polled>),
     Write(Hashed<Answer>),
 }
 
@@ -81,10 +81,10 @@ impl Database {
         }
     }
 
-    fn poll(&mut self, session: &'static str, request: &rows::Poll) -> Assigned {
+    fn poll(&mut self, session: &'static str, request: &rows::Poll) -> Polled {
         let poll = Poll::of(request);
         let assigned = self.change(|tables| {
-            let mut assigned = tables.assign(session, &poll, true);
+            let mut assigned = tables.assign(session, &poll);
             tables.claim_assigned((session, ""), &poll, &request.claims, &mut assigned);
             assigned
         });

@@ -23,7 +23,7 @@ use crate::rules::rows::{
 use crate::rules::time::Time;
 use crate::store::client::poll_claims::held_by_poll;
 use crate::store::facts::{Receipt, Resume};
-use crate::store::{Answer, Assigned, Change, Checkpoint, Claim, End, Held, Offer, Work};
+use crate::store::{Answer, Change, Checkpoint, Claim, End, Held, Offer, Polled, Work};
 
 /// The task stores so many checkpoints, and ends with its next step.
 const CHECKPOINTS: usize = 2;
@@ -276,7 +276,7 @@ impl World {
         node.has_failed[channel as usize] = false;
         match reply {
             Reply::Poll(assigned) => {
-                let answer = Assigned::clone(&assigned).into_facts(&Receipt {
+                let answer = Polled::clone(&assigned).into_facts(&Receipt {
                     received: self.now,
                     knows_controls: true,
                     decode: |Work { kind, args, .. }, name, uuid| {

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 
 use super::Feeder;
 use crate::node::control::Control;
-use crate::rules::compat::Feature;
 use crate::rules::ids::Kind;
 use crate::rules::io::Gone;
 use crate::rules::machine::OwnTask;
@@ -80,7 +79,6 @@ impl Control {
         ClusterSurvey {
             sessions: peers.chain([(session_text(&self.me), Liveness::Reachable)]).collect(),
             relinked: self.take_relinked(),
-            older_node: self.machine.node_lacking(Feature::LargePayloads),
             silence_floor: self.silence_floor,
             trusts_refusals: self.machine.config().trusts_refusals,
             has_tasks: self.runner.has_holds(),
@@ -98,7 +96,7 @@ impl Feeder {
         let health_rx = self.client.watch_health();
         loop {
             sleep(BEAT_INTERVAL).await;
-            let sessions = match self.client.may_have_unlinked() && self.client.has_ledger() {
+            let sessions = match self.client.may_have_unlinked() {
                 true => self.client.sessions().await.unwrap_or_default(),
                 false => Vec::new(),
             };

@@ -33,7 +33,7 @@ const IDLE_ROUND_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     has_copied_controls: bool,
-    /// Runs are due for their rows, and the ledger already answers for them.
+    /// Runs are due for their rows, and the store already answers for them.
     pub(super) has_unwritten_runs: bool,
     /// Where the search of the archive continues.
     bucket: Option<u32>,

@@ -52,7 +52,7 @@ impl Control {
             return;
         }
         let is_used = self.machine.members().iter().any(|(session, peer)| match peer.load.import {
-            // An older release shows its store only in its claims.
+            // A peer that has not told its stage shows its store only in its claims.
             ImportStage::Unknown => !self.machine.external_claims_of(session).is_empty(),
             stage => stage >= ImportStage::Copying,
         });

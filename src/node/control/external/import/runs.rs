@@ -156,9 +156,8 @@ impl Feeder {
         }
         let is_latest_command =
             self.client.import.stage().is_before_switch() && row.is_none_or(|it| it.version == 0);
-        if run.claim.phase == Phase::Paused && is_latest_command && self.client.versions_commands()
-        {
-            // The ledger counts a pause from its version on, and `run_timeout` leaves it out.
+        if run.claim.phase == Phase::Paused && is_latest_command {
+            // The store counts a pause from its version on, and `run_timeout` leaves it out.
             let now = self.client.next_version(0, RunCommand::Pause);
             let version = Some(now.saturating_sub(ms(run.elapsed).saturating_mul(1000)) | 1);
             self.client
@@ -218,7 +217,7 @@ impl Feeder {
             Phase::Failed => (End::Failed(one_line(&run.claim.note)), for_retry(&bytes)),
             _ => (End::Cancelled, for_retry_of_cancelled(&bytes)),
         };
-        let answer = if end == End::Cancelled && checkpoint.is_none() && self.client.keeps_undos() {
+        let answer = if end == End::Cancelled && checkpoint.is_none() {
             // The run has ended, so any undos in its row are done or were waived.
             let cancel = Action::CancelWithoutUndo { retention };
             self.client.ask(Command::new(name.clone(), id, cancel)).await
