@@ -1,6 +1,6 @@
--- Pause, resume, retry and cancel: `command` for one run, `apply_all` for many, and `control` for the
--- pause or the rate of a kind or a limit key. A pause, resume or cancel without a version comes from
--- a node of 0.2.0, or from its peer, and reaches a running task through gossip: see versions.sql.
+-- Pause, resume, retry and cancel: `command` for one run, and `control` for the pause or the rate of a
+-- kind or a limit key. A pause, resume or cancel without a version reaches a running
+-- task only through gossip: see versions.sql.
 
 -- Makes failed runs wait again. The caller has locked them.
 create or replace function handover.retry_runs(names text[]) returns void language plpgsql as $$
@@ -11,7 +11,7 @@ begin
             command_version = handover.next_version(command_version, 'resume'),
             commands = handover.with_command(commands, 'retry'),
             retried = true, lease = null, paused = false, deaths = 0, queued_ms = default, ended_ms = null
-        -- An older node does not refuse a run that was set aside before its undos.
+        -- A run that was set aside before its undos cannot continue, because they have undone its work.
         where name = any (names) and (error like '% (undone for the next run)' and name <> handover.first_name(name, run)) is not true
         returning limit_key
     )
@@ -54,7 +54,7 @@ begin
     where name = any (names);
 end $$;
 
--- Serves 'pause', which is a write of version 1, and one command other than 'sleep'.
+-- Serves the write 'pause', and one command other than 'sleep'.
 create or replace function handover.command(generation bigint, r handover.request) returns handover.reply language plpgsql as $$
 declare
     t record;
@@ -160,42 +160,6 @@ begin
         select name from handover.follow_ups f
         where name = any (names) and (select cancelling is null from handover.tasks where name = f.name)));
     perform handover.finish_cancelled(names, retention, null);
-end $$;
-
--- Applies 'cancel', 'retry', 'pause' or 'resume' to the runs that a search has found, unless they
--- have got a keeper or another state since.
-create or replace function handover.apply_all(
-    op text, retention interval, names text[], runs uuid[], states text[], seen bigint, out changed integer, out locked integer
-) language plpgsql set lock_timeout = '2s' set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off
-set enable_sort = on set enable_bitmapscan = on as $$
-begin
-    perform handover.begin_command(seen);
-    select array_agg(s.name) filter (
-            where t.run = s.run and keeper is null and handover.state_of(stage, paused, quarantine, keeper) = s.state and case op
-                when 'cancel' then case when undo is null then delete_after is null else cancelling is null end
-                    or (stage = 'failed' and handover.has_open_descendants(s.name, s.run))
-                when 'retry' then stage = 'failed' and not handover.has_cancelled_parent(s.name)
-                when 'pause' then stage = 'started' and not paused and cancelling is null
-                when 'resume' then stage = 'started' and paused
-            end),
-        count(*) filter (where t.run is null and s.run = (select run from handover.tasks where name = s.name))
-    into names, locked
-    from unnest(names, runs, states) s (name, run, state) left join lateral (
-        select run, stage, paused, quarantine, keeper, delete_after, cancelling, undo
-        from handover.tasks where name = s.name for update skip locked
-    ) t on true;
-    changed := coalesce(cardinality(names), 0);
-    if changed = 0 then
-        return;
-    elsif op = 'cancel' then
-        perform handover.cancel_runs(names, retention);
-    elsif op = 'retry' then
-        perform handover.retry_runs(names);
-    elsif op = 'resume' then
-        perform handover.resume_runs(names);
-    else
-        update handover.tasks set paused = true where name = any (names);
-    end if;
 end $$;
 
 -- Sets a pause or a rate, or removes it if the value is null. The limit is Controls::MAX.

@@ -75,10 +75,7 @@ declare
     the_pieces integer := cardinality(the_sources);
     the_weight bigint := octet_length(literals) + 32 * the_pieces + 128;
 begin
-    -- Version 2 reads the column itself when it shows a task.
-    if handover.older_session() is not null then
-        return case when not delta ? 'base' then literals end;
-    elsif not delta ? 'base' then
+    if not delta ? 'base' then
         delete from handover.deltas where name = a_name;
     else
         select number + 1, pieces + the_pieces, weight + the_weight into the_number, the_pieces, the_weight
@@ -101,7 +98,7 @@ begin
     return '';
 end $$;
 
--- Runs when a state is replaced or deleted, by any function of any version or by hand.
+-- Runs when a state is replaced or deleted, by a function or by hand.
 create or replace function handover.drop_deltas() returns trigger language plpgsql set enable_seqscan = off set jit = off as $$
 begin
     if tg_op = 'TRUNCATE' then

@@ -3,7 +3,7 @@
 -- A session keeps the plans of a function's statements. One that was made for a small table would
 -- read the whole table for each run of a large batch, so each entry point forbids sequential scans.
 
--- Unlike version 1's, this pattern does not depend on the setting standard_conforming_strings.
+-- This pattern does not depend on the setting standard_conforming_strings.
 create or replace function handover.check_name(what text, value text, longest integer) returns void language plpgsql immutable as $$
 begin
     if value is null or value = '' or octet_length(convert_to(value, 'UTF8')) > longest
@@ -226,16 +226,12 @@ create or replace function handover.enqueue_2(
     a_key text, a_max integer, again boolean, follows boolean, a_trace text, out the_run uuid, out the_kind text
 ) language plpgsql as $$
 declare
-    feature text := case when handover.exceeds(a_args, a_json, 4096) then 'args over 4096 bytes' when follows then 'follow-ups' end;
     trace text := handover.trace(a_trace);
     made record;
 begin
-    if feature is not null then
-        if handover.exceeds(a_args, a_json, 1048576) then
-            raise exception 'handover: args take 1048576 bytes at most, as text and encoded: put the data into a table, and pass its key'
-                using errcode = 'invalid_parameter_value';
-        end if;
-        perform handover.require_version_2(feature);
+    if handover.exceeds(a_args, a_json, 1048576) then
+        raise exception 'handover: args take 1048576 bytes at most, as text and encoded: put the data into a table, and pass its key'
+            using errcode = 'invalid_parameter_value';
     end if;
     made := handover.create_run(
         (a_name, a_run, a_kind, a_args, a_json, handover.traced_nodes(trace), a_priority, a_not_before, a_key, a_max),

@@ -63,13 +63,8 @@ create or replace function handover.forward_signal_3(
     a_name text, a_run uuid, a_kind text, a_args bytea, a_args_json jsonb, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text
 ) returns text language plpgsql as $$
 declare
-    older text := handover.older_session();
     sent record;
 begin
-    if older is not null then
-        raise exception 'handover: signal_or_follow_up needs version 3 of the schema on every node, and the session % does not know it: finish the deploy first',
-            older using errcode = 'feature_not_supported';
-    end if;
     sent := handover.forward_signal((a_name, a_run, a_kind, a_args, a_args_json, null, null, null, null, null),
         false, a_id, a_signal, a_value, a_json, handover.trace(a_trace));
     return sent.outcome || case when sent.outcome = 'kind' then chr(10) || sent.the_kind else '' end;

@@ -40,13 +40,6 @@ begin
     end if;
 end $$;
 
--- The same for one key, for nodes that know only version 2 of the schema.
-create or replace function handover.reserve(a_key text, interval_us bigint, wanted bigint, out delay_us bigint, out turns bigint)
-language plpgsql as $$
-begin
-    select r.delay_us, r.turns into delay_us, turns from handover.reserve_many(array[a_key], array[interval_us], array[wanted]) r;
-end $$;
-
 -- The number of runs that a key's rate allows to start now, or null for any number.
 -- With a rate, `turn_us` is the turn of the next start.
 create or replace function handover.rated_starts(a_key text, out starts bigint, out turn_us bigint, out interval_us bigint)
@@ -208,7 +201,7 @@ begin
             exit when not found;
             held_us := handover.held_back_until(the_kind, key);
             continue when held_us > now_us;
-            -- The line may soon be held back again. handover.take refills only lines with a high limit.
+            -- The line may soon be held back again. handover.take_3 refills only lines with a high limit.
             most := case when held_us > now_us - 10000000 and the_max > 500 then 100 else 500 end;
             if the_max < handover.no_limit() then
                 started := coalesce(started, handover.started_with(key));

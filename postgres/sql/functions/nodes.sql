@@ -48,15 +48,15 @@ exception when lock_not_available then
         using errcode = 'lock_not_available';
 end $$;
 
--- Counts a heartbeat, and lists the heartbeats of all sessions and keepers.
+-- Counts a heartbeat, and lists the heartbeats of all sessions and keepers. `version` is unused, but a
+-- poll that has waited for a migration still passes it.
 create or replace function handover.beat(me text, version integer) returns table (session_ text, beat_ bigint) language plpgsql as $$
 declare
     s record;
     low text collate "C" := '';
 begin
-    insert into handover.sessions as own (session, beat, beat_at, polled_1_at, polled_2_at)
-    values (me, 1, now(), case when version = 1 then now() end, case when version <= 2 then now() end)
-    on conflict (session) do update set beat = own.beat + 1, beat_at = now(), polled_1_at = excluded.polled_1_at, polled_2_at = excluded.polled_2_at;
+    insert into handover.sessions as own (session, beat, beat_at) values (me, 1, now())
+    on conflict (session) do update set beat = own.beat + 1, beat_at = now();
     -- Keepers without a heartbeat are searched between the sessions. That skips the sessions' own
     -- index entries, which pile up while an old snapshot prevents vacuum.
     for s in select session, beat from handover.sessions union all select null, null order by 1 loop
@@ -99,11 +99,4 @@ begin
         select name from handover.tasks
         where stage = 'started' and wake_at is null and keeper = any (evicted) and held and deaths > 0 and awake_at is not null and not is_waiting
         for no key update skip locked));
-end $$;
-
--- A live session of a release before 0.3.0.
-create or replace function handover.older_session() returns text
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
-begin
-    return (select min(session) from handover.sessions where polled_2_at > clock_timestamp() - interval '10 seconds');
 end $$;

@@ -259,7 +259,7 @@ begin
     select recipient, name, run from (table unheld except table released) locked;
 end $$;
 
--- Serves a poll of a node that knows this version of the schema. The rows, by `what`:
+-- Serves a node's poll. `version` is 3, or 1 from a node whose store has no ledger. The rows, by `what`:
 --   'generation'  number_
 --   'controls'    number_ is the version of the controls
 --   'beat'        text_ is the session, number_ its counter
@@ -372,7 +372,7 @@ begin
                 return next;
             end if;
         end loop;
-        -- An older node reads no commands, but stops a run that has ended.
+        -- A node without a ledger reads no commands, but stops a run that has ended.
         if version < 3 and commanded is not null then
             perform handover.obey_cancellations(null, array(
                 select name from handover.tasks where name = any (commanded) and command = 'cancel' and undo is null for update skip locked));

@@ -62,27 +62,15 @@ end $$;
 create or replace function handover.signal_2(a_name text, a_id bigint, a_signal text, a_value bytea, a_json jsonb, a_trace text)
 returns text language plpgsql set plan_cache_mode = force_generic_plan set enable_seqscan = off set jit = off as $$
 begin
-    perform handover.require_version_2('signals');
     return (select handover.store_signal(a_name, run, stage, a_id, a_signal, a_value, a_json, handover.trace(a_trace))
         from handover.find_task(a_name) where run is not null);
 end $$;
 
--- Whether a locked run has a signal that it waits for. A node of 0.2.0 sees no forwarded signal, and
--- would be woken for it without end. So beside such a node, that signal becomes the run's own.
+-- Whether a locked run has a signal that it waits for.
 create or replace function handover.has_signal(a_name text, a_run uuid, awaited text[]) returns boolean language plpgsql as $$
-declare
-    s handover.signals;
 begin
-    select * into s from handover.signals
-    where name = a_name and run in (a_run, handover.any_run()) and not is_consumed and signal = any (awaited) order by number limit 1;
-    if s.run = handover.any_run() and handover.older_session() is not null
-        and exists (select from handover.tasks where name = a_name and run = a_run and cancelling is null) then
-        -- The key stays with the name.
-        perform handover.consume_signals(a_name, a_run, array[s.id]);
-        insert into handover.signals (name, run, id, number, signal, value, value_json, size, trace) overriding system value
-        values (a_name, a_run, s.id, s.number, s.signal, s.value, s.value_json, s.size, s.trace) on conflict do nothing;
-    end if;
-    return s.id is not null;
+    return exists (select from handover.signals
+        where name = a_name and run in (a_run, handover.any_run()) and not is_consumed and signal = any (awaited));
 end $$;
 
 -- Wakes the sleepers that have their signal, and settles the signals of ended runs. `kinds` are those
@@ -114,7 +102,7 @@ begin
         if is_locked or unread is null then
             next_ms := least(next_ms, 1 + date_part('epoch', clock_timestamp() - s.made_at) * 250);
             continue;
-        elsif unread > 0 and handover.older_session() is null then
+        elsif unread > 0 then
             return query values ('unread', s.name::text collate "default", unread::bigint, coalesce(s.ended_kind, t.kind) collate "default");
         end if;
         if s.ended_kind is not null then
@@ -168,14 +156,9 @@ end $$;
 create or replace function handover.change_inbox(r handover.request, a_value bytea) returns handover.reply language plpgsql set lock_timeout = '1ms' as $$
 declare
     t record;
-    older text;
     outcome text;
 begin
     if r.op = 'signal' and r.more ? 'kind' then
-        older := handover.older_session();
-        if older is not null then
-            return (r.at, 'held', null, older, null, null, null, null)::handover.reply;
-        end if;
         t := handover.forward_signal(handover.requested_run(r, decode(r.more->>'args', 'base64'), null), true,
             (r.more->>'id')::bigint, r.more->>'signal', a_value, null, r.more->>'trace');
         return (r.at, case when t.outcome = 'full' then 'full' else 'run' end, null, t.the_kind, r.run, null, null, null)::handover.reply;

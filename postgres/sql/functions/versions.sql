@@ -92,7 +92,7 @@ begin
     elsif version > coalesce(t.command_version, 0) then
         perform handover.record_commands(the_command, array[r.name], version, null, generation);
     elsif the_command = 'pause' and t.paused and t.command is null and t.quarantine is null then
-        -- A node of 0.2.0 has paused the run, without a version.
+        -- The run was paused without a version.
         perform handover.record_commands(the_command, array[r.name], t.command_version, null, generation);
     elsif (the_command = 'pause') <> t.paused and t.keeper is not null then
         -- The cluster may be obeying this outdated command.

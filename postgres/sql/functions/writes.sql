@@ -258,7 +258,6 @@ begin
                         continue;
                     end if;
                 end if;
-                -- An older node does not name the stage of the state that it writes back.
                 if r.seq is not null and r.more ? 'undo' then
                     t.undo := r.more->>'undo';
                     has_begun_undo := has_begun_undo or (t.undo <> 'pending' and t.cancelling is null);

@@ -87,12 +87,9 @@ async fn no_function_keeps_a_plan_that_reads_the_whole_of_a_young_table() {
     let start = "handover.start(name, 'k')";
     let many = r#"handover.enqueue_many_2('{"kind": "k", "again": false, "follow_up": false}'
         || jsonb_build_object('tasks', jsonb_build_array(jsonb_build_array(name, gen_random_uuid(), 'AA=='))))"#;
-    let cases: [&[&str]; 8] = [
+    let cases: [&[&str]; 7] = [
         &[start, start],
         &[many],
-        &[
-            "handover.make_1(name, gen_random_uuid(), 'k', '', null, '', null, 0, null, null, null, false)",
-        ],
         &[start, "handover.start(name || '~0000000a/child', 'k', limit_key => 'key')"],
         &[start, "handover.follow_up(name, 'k')"],
         &[

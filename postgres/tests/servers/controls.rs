@@ -12,8 +12,7 @@ use crate::ledger::{rows_read, taken};
 use crate::sql::room;
 use crate::support::{Server, until};
 
-const POLL: &str =
-    "select from handover.poll_2('a', true, '{}', false, 9, '{k}', '{9}', null, null)";
+const POLL: &str = "select from handover.poll_3('a', true, '{}', false, 9, '{k}', '{9}', null, null, 3, 0, null, null)";
 
 fn key() -> Name {
     Name::new("key").unwrap()

@@ -1,6 +1,8 @@
 //! The files in `postgres/sql/functions` hold the text that the migrations give each function.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
 
 use tokio_postgres::Client;
 
@@ -60,4 +62,40 @@ async fn files_hold_each_function_of_a_migrated_database_once() {
     ] {
         assert_eq!(differences(&client, &text.replace(function, &instead)).await, [expected]);
     }
+}
+
+fn text_of_all_files(path: &Path) -> String {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| text_of_all_files(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read_to_string(path).unwrap(),
+    }
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn each_function_has_a_caller() {
+    let server = Server::new().await;
+    server.store().await;
+    let manual = include_str!("../../../docs/reference/sql.md");
+    let source = text_of_all_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    // Triggers, indexes and defaults depend on the functions that they call.
+    let sql = "select proname::text, prosrc,
+            exists (select from pg_depend where refclassid = 'pg_proc'::regclass and refobjid = p.oid)
+        from pg_proc p where pronamespace = 'handover'::regnamespace";
+    let mut unused = server.client().await.query(sql, &[]).await.unwrap();
+    let mut callers = source.clone() + include_str!("../../sql/functions/compat.sql");
+    while let Some(at) = unused.iter().position(|function| {
+        let name: &str = function.get(0);
+        function.get(2)
+            || callers.contains(&format!("handover.{name}("))
+            || source.contains(&format!("change_sql(\"{name}\""))
+            || [format!("| `{name}("), format!("| [`{name}`]")].iter().any(|it| manual.contains(it))
+    }) {
+        callers += unused.swap_remove(at).get::<_, &str>(1);
+    }
+    let unused: Vec<&str> = unused.iter().map(|function| function.get(0)).collect();
+    assert_eq!(
+        unused, [""; 0],
+        "drop these, or move those of the last release to compat.sql: {HELP}"
+    );
 }

@@ -252,8 +252,7 @@ async fn sleepers_and_ended_runs_are_not_read_by_polls_or_repeated_counts() {
         update handover.tasks set wake_at = now() where name = '8'; analyze handover.tasks"
     );
     server.execute(&fill).await;
-    let poll =
-        "select from handover.poll_2('a', true, '{gone}', true, 9, '{k}', '{9}', null, null)";
+    let poll = "select from handover.poll_3('a', true, '{gone}', true, 9, '{k}', '{9}', null, null, 3, 0, null, null)";
     assert!(rows_read(&server, poll).await < 100);
     assert_eq!(taken(&store, 9).await, ["8"]);
 
@@ -262,7 +261,7 @@ async fn sleepers_and_ended_runs_are_not_read_by_polls_or_repeated_counts() {
         update handover.tasks set stage = 'failed', error = 'no' where name = '9';
         select handover.start('last', 'rare')";
     server.execute(fail).await;
-    assert!(rows_read(&server, "select from handover.counts()").await < 100);
+    assert!(rows_read(&server, "select from handover.counts_3()").await < 100);
     assert!(store.counts().await.unwrap().iter().any(|count| count.state == State::Failed));
     for (state, kind, with_note, total) in [
         (State::Failed, "k", false, 1),
@@ -411,7 +410,6 @@ async fn every_run_is_assigned_beside_an_old_snapshot() {
             server.execute("select handover.start('urgent', 'k', priority => 1)").await;
         }
     }
-    let from_floor =
-        "select from handover.poll_2('a', true, '{}', false, 9, '{k}', '{9}', '{0}', '{7990}')";
+    let from_floor = "select from handover.poll_3('a', true, '{}', false, 9, '{k}', '{9}', '{0}', '{7990}', 3, 0, null, null)";
     assert!(rows_read(&server, from_floor).await < 100);
 }

@@ -11,7 +11,7 @@ use crate::rights::documented_grants;
 use crate::sql::room;
 use crate::support::{Server, connect, until};
 
-/// Sends one write as a node of version 1 does, and returns the answer's word.
+/// Sends one write to version 1 of the schema, and returns the answer's word.
 async fn write_1(node: &Client, op: &str, name: &str, more: &str) -> String {
     let sql = "select answer from handover.write_1('old', array[$1], array[$2],
         array[(select run from handover.tasks where name = $2)], '{1}', '{0}', '{1}', array['state'::bytea],
@@ -58,7 +58,7 @@ async fn rows_of_every_stage_survive_from_version_1() {
 
     assert_eq!(server.number("select oldest::bigint from handover.meta").await, 4);
     old.batch_execute("select handover.cancel('started')").await.unwrap();
-    assert_eq!(write_1(&old, "keep", "started", "{}").await, "cancelled");
+    assert_eq!(status("started").await, Status::Cancelled);
     let cancelled =
         "select count(*) from handover.tasks where kind = 'other' and stage = 'cancelled'";
     assert_eq!(server.number(cancelled).await, 1, "the child of version 1 is found");
@@ -66,22 +66,68 @@ async fn rows_of_every_stage_survive_from_version_1() {
 
 #[needs::postgres]
 #[tokio::test]
-async fn migration_waits_for_an_open_transaction_without_stopping_old_nodes() {
+async fn migration_waits_for_an_open_transaction_without_stopping_other_starts() {
     let server = Server::new().await;
     server.execute(MIGRATIONS[0]).await;
-    let (old, user) = (server.client().await, server.client().await);
+    let (other, user) = (server.client().await, server.client().await);
     user.batch_execute("begin; select handover.start('open', 'k')").await.unwrap();
     let meanwhile = async {
         let waits = "select count(*) from pg_locks where not granted";
         until("the migration waits", async || server.number(waits).await > 0).await;
         for number in 0..20 {
-            old.batch_execute(&format!("select handover.start('{number}', 'k')")).await.unwrap();
-            assert_eq!(poll_1(&old, 1).await, [number.to_string()]);
+            other.batch_execute(&format!("select handover.start('{number}', 'k')")).await.unwrap();
         }
         user.batch_execute("commit").await.unwrap();
     };
     let (store, ()) = tokio::join!(server.store(), meanwhile);
-    assert_eq!(store.assign("new", &room(9)).await.unwrap().polled.runs.len(), 1);
+    assert_eq!(store.assign("new", &room(99)).await.unwrap().polled.runs.len(), 21);
+}
+
+/// Such a transaction continues with the former text of its functions, until it looks up something new.
+#[needs::postgres]
+#[tokio::test]
+async fn transaction_that_is_open_during_the_last_migration_continues() {
+    let server = Server::new().await;
+    server.execute(&MIGRATIONS[..MIGRATIONS.len() - 1].concat()).await;
+    let start = |size| {
+        format!(
+            "select handover.start('{size}', 'k', to_jsonb(repeat('x', {size})), limit_max => 1)"
+        )
+    };
+    let user = server.client().await;
+    user.batch_execute(&format!("begin; {}", start(9))).await.unwrap();
+    server.store().await;
+    user.batch_execute(&format!("{}; commit", start(9000))).await.unwrap();
+}
+
+#[needs::postgres]
+#[tokio::test]
+async fn polls_continue_while_the_last_migration_waits() {
+    let server = Server::new().await;
+    server.execute(&MIGRATIONS[..MIGRATIONS.len() - 1].concat()).await;
+    let (node, user) = (server.client().await, server.client().await);
+    user.batch_execute("begin; select from handover.meta").await.unwrap();
+    let meanwhile = async {
+        let waits = "select count(*) from pg_locks where not granted";
+        until("the migration waits", async || server.number(waits).await > 0).await;
+        let poll = "select text_ from handover.poll_3('a', true, '{}', false, 1, '{k}', '{1}', null, null, 3, 0, '{1}', '')
+            where what = 'run'";
+        let (mut number, last) = (0, MIGRATIONS.len() as i64);
+        while server.number("select version::bigint from handover.meta").await < last {
+            number += 1;
+            if number == 20 {
+                user.batch_execute("commit").await.unwrap();
+            }
+            node.batch_execute(&format!("select handover.signal('{number}', 's', kind => 'k')"))
+                .await
+                .unwrap();
+            assert_eq!(
+                node.query_one(poll, &[]).await.unwrap().get::<_, &str>(0),
+                number.to_string()
+            );
+        }
+    };
+    tokio::join!(server.store(), meanwhile);
 }
 
 #[needs::postgres]

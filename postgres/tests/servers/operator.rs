@@ -28,8 +28,6 @@ async fn undecodable_args_fail_the_row_and_a_dismissal_ends_the_alert() {
     assert_eq!(a.overview().await.unwrap().needs_you, 0);
     let dismissed = "select count(*) from handover.tasks where stage = 'failed' and dismissed";
     assert_eq!(server.number(dismissed).await, 1);
-    let for_older_nodes = "select runs from handover.counts() where stage = 'failed'";
-    assert_eq!(server.number(for_older_nodes).await, 1);
     a.task("bad").retry().await.unwrap();
     needs_you(&a, 1).await;
     a.close().await;

@@ -12,10 +12,10 @@ const AGAIN: &str = "select handover.start('ended', 'k', again => true)";
 const CANCEL: &str = "select handover.cancel('held')";
 const FENCE: &str =
     "select handover.fence('held', epoch, 'a') from handover.tasks where name = 'held'";
-const POLL: &str = "select from handover.poll_1('a', true, '{}', true, 9, '{k}', '{9}')";
+const POLL: &str = "select from handover.poll_3('a', true, '{}', true, 9, '{k}', '{9}', null, null, 3, 0, null, null)";
 const FILL: &str = r#"select handover.start('ended', 'k'), handover.cancel('ended'), handover.start('held', 'k', limit_max => 9);
-    select from handover.tasks, handover.write_1('a', '{claim}', '{held}', array[run], '{1}', '{null}', '{null}', '{null}',
-        '{null}', '{null}', '{"{}"}') where name = 'held'"#;
+    select from handover.tasks, handover.write_2('a', '{claim}', '{held}', array[run], '{1}', '{null}', '{null}', '{null}',
+        '{null}', '{null}', '{"{}"}', 0) where name = 'held'"#;
 
 /// Roles that work with version 1: the name, the rights to tables, the functions, and the call.
 const ROLES: [(&str, &[&str], &str, &str); 7] = [
@@ -72,8 +72,8 @@ async fn attempt(server: &Server, role: &str, level: &str, call: &str) -> Result
     Ok(connect(&url(server, role)).await?.batch_execute(&sql).await?)
 }
 
-async fn assert_all_roles_work(server: &Server, when: &str) {
-    for (role, _, _, call) in ROLES {
+async fn assert_roles_work(server: &Server, except: &[&str], when: &str) {
+    for (role, _, _, call) in ROLES.into_iter().filter(|it| !except.contains(&it.0)) {
         for level in ["read committed", "serializable"] {
             let result = attempt(server, role, level, call).await;
             result.unwrap_or_else(|error| panic!("{role}, {level}, {when}: {error}"));
@@ -86,7 +86,8 @@ async fn assert_all_roles_work(server: &Server, when: &str) {
 async fn roles_of_version_1_keep_working_and_gain_no_other_call() {
     for defaults in ["", HARDENED] {
         let server = Server::new().await;
-        server.execute(&format!("{defaults} {}; {FILL}", MIGRATIONS[0])).await;
+        let fill = FILL.replace("write_2", "write_1").replace(", 0) where", ") where");
+        server.execute(&format!("{defaults} {}; {fill}", MIGRATIONS[0])).await;
         for (role, tables, functions, _) in ROLES {
             let functions =
                 functions.split_whitespace().map(|it| format!("execute on function handover.{it}"));
@@ -95,9 +96,10 @@ async fn roles_of_version_1_keep_working_and_gain_no_other_call() {
             let usage = format!("grant usage on schema handover to {role}");
             server.execute(&format!("create role {role} login; {usage}; {grants}")).await;
         }
-        assert_all_roles_work(&server, "before the migration").await;
+        // Version 1 lacks the function that today's nodes poll with.
+        assert_roles_work(&server, &["polls"], "before the migration").await;
         server.store().await;
-        assert_all_roles_work(&server, "after the migration").await;
+        assert_roles_work(&server, &[], "after the migration").await;
         for (role, call) in [
             ("starts", CANCEL),
             ("starts", AGAIN),

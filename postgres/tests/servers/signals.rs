@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use handover::errors::SignalError;
 use handover::prelude::*;
-use handover::store::{Action, Command, Ledger, Poll, Store};
+use handover::store::{Action, Command, Ledger};
 use handover::tasks::Name;
 use handover_postgres::{Error, signal};
 use uuid::Uuid;
@@ -112,6 +112,4 @@ async fn refusals_in_sql_name_their_cause_and_keys_are_bounded() {
     assert!(refusal("'t', 's'").await.contains("has ended"));
     server.execute("select handover.start('t', 'k', again => true)").await;
     assert_eq!(server.number("select count(*) from handover.signals").await, 0);
-    store.poll("old", &Poll { beat: true, ..Poll::default() }).await.unwrap();
-    assert!(refusal("'t', 's'").await.contains("signals need version 2"));
 }

@@ -118,8 +118,8 @@ async fn a_fenced_transaction_keeps_claims_out_and_a_claim_keeps_it_out() {
     early.batch_execute("begin isolation level repeatable read; select 1").await.unwrap();
     // So does any snapshot while the claim has not committed.
     let claimant = server.client().await;
-    let sql = "begin; select handover.write_1('b', '{claim}', '{t}', '{ffffffff-ffff-ffff-ffff-ffffffffffff}', '{1}', \
-               '{null}', '{null}', '{null}', '{null}', '{null}', array['{\"over\": \"a\"}'])";
+    let sql = "begin; select handover.write_2('b', '{claim}', '{t}', '{ffffffff-ffff-ffff-ffff-ffffffffffff}', '{1}', \
+               '{null}', '{null}', '{null}', '{null}', '{null}', array['{\"over\": \"a\"}'], 0)";
     claimant.batch_execute(sql).await.unwrap();
     let commit = async {
         let waits = "select count(*) from pg_locks where not granted";
@@ -314,7 +314,7 @@ async fn a_backlog_that_cannot_start_does_not_slow_a_poll_down() {
 
     // Counted in rows, since times depend on the machine.
     let user = server.client().await;
-    let poll = "select count(*) from handover.poll_1('a', true, '{}', false, 10, '{k}', '{10}')";
+    let poll = "select count(*) from handover.poll_3('a', true, '{}', false, 10, '{k}', '{10}', null, null, 3, 0, null, null)";
     user.batch_execute(&format!("begin; {poll}")).await.unwrap();
     let read =
         "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'tasks'";

@@ -15,8 +15,8 @@ const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 async fn running(server: &Server, name: &str) -> String {
     server.execute(&format!("select handover.start('{name}', 'k', limit_max => 999)")).await;
     let claim = format!(
-        r#"select w.epoch from handover.tasks t, handover.write_1('a', '{{claim}}', array[name], array[t.run], '{{1}}',
-            '{{null}}', '{{null}}', '{{null}}', '{{null}}', '{{null}}', '{{"{{}}"}}') w where name = '{name}'"#
+        r#"select w.epoch from handover.tasks t, handover.write_2('a', '{{claim}}', array[name], array[t.run], '{{1}}',
+            '{{null}}', '{{null}}', '{{null}}', '{{null}}', '{{null}}', '{{"{{}}"}}', 0) w where name = '{name}'"#
     );
     format!("select handover.fence('{name}', {}, 'a')", server.number(&claim).await)
 }

@@ -1,4 +1,4 @@
-//! The Postgres schema: released migrations are frozen, and later ones keep the SQL functions.
+//! The Postgres schema: released migrations are frozen, and later ones keep the SQL functions that are in use.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,20 @@ const COLUMNS: &str = "select table_name || '.' || column_name || ' ' || data_ty
 const SIGNATURES: &str = "select pg_get_function_result(oid) || ' ' || proname || '('
         || pg_get_function_arguments(oid)
     from pg_proc where pronamespace = 'handover'::regnamespace order by 1";
+/// The internal functions that migration 5 drops. The last release calls none of them.
+const DROPPED: [&str; 11] = [
+    "counts",
+    "deliver_signals",
+    "end_1",
+    "make_1",
+    "poll_1",
+    "poll_2",
+    "reserve",
+    "take",
+    "take_1",
+    "write_1",
+    "write_one_1",
+];
 const CATALOG: &str = include_str!("catalog.sql");
 
 async fn rows(server: &Server, queries: &[&str]) -> Vec<String> {
@@ -52,12 +66,11 @@ pub async fn is_frozen_and_functions_work(release: &str, server: Server) {
     drop(server.store().await);
     let migrated = rows(&server, &[COLUMNS, SIGNATURES]).await;
     for row in released {
-        assert!(migrated.iter().any(|today| today.starts_with(&row)), "missing: {row}");
+        let is_dropped = DROPPED.iter().any(|name| row.contains(&format!(" {name}(")));
+        assert_eq!(migrated.iter().any(|today| today.starts_with(&row)), !is_dropped, "{row}");
     }
     assert_eq!(server.number("select oldest::bigint from handover.meta").await, 4);
 
-    // Signals and follow-ups are refused while the recorded node of 466079c seems to be live.
-    server.execute("delete from handover.sessions").await;
     let client = server.client().await;
     for holds in [
         "handover.start('a', 'k') = handover.start('a', 'k', '7', 1, now(), 'key', 2, true)",
