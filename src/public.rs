@@ -156,7 +156,7 @@ pub mod placement {
 /// | `run_timeout` | The clock stops, also while the task sleeps. | The run has the time that it had left. |
 /// | a sleep, a retry delay | The time keeps running. | The task waits for the rest, if any, and keeps its count of attempts. |
 /// | a signal, and its deadline (`within`) | Signals are accepted. The deadline keeps running. | The task reads its signal, even after the deadline. It times out only if there is none. |
-/// | `ask`, `call`, `cast` | No message is handled, so a call fails or times out. | A held task handles the messages that are still in its memory. A paused task gets the casts that it had not read, if the pause was shorter than ten minutes. |
+/// | `ask`, `call` | No message is handled, so a call fails or times out. | A held task handles the messages that are still in its memory. |
 /// | a subscription | It stays open. | It gets the next events. |
 /// | a follow-up | It waits for the paused run. | It starts when that run has ended. |
 /// | retention | Nothing of the run expires, nor do the results of its children. | |

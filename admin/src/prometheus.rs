@@ -80,7 +80,7 @@ pub struct RecorderInstalled;
 /// | `why` of `handover_mail_dropped_total` | meaning |
 /// |---|---|
 /// | `full` | A mailbox or a queue was full, also in `try_publish`. |
-/// | `unknown` | Nobody has the name, a task never read its cast, or the step that read it was rolled back. |
+/// | `unknown` | Nobody has the name, its receiver ended first, or a task did not keep a cast from a node of 0.5.0. |
 /// | `refused` | The message had the wrong type, or was too large. |
 /// | `expired` | Its caller had timed out. |
 /// | `failed` | Its step or handler failed. |

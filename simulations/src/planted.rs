@@ -79,10 +79,8 @@ pub(crate) enum Planted {
     AnswersUnsaved,
     /// The client repeats its calls to rooms without a key.
     CallKeysDropped,
-    /// Casts are acknowledged, and never sent.
-    CastsDropped,
-    /// Every second cast is acknowledged, and sent after the next one.
-    CastsDelayed,
+    /// Calls to rooms are never sent.
+    CallsDropped,
     /// Subscribers reconnect without their last position.
     PositionsDropped,
     /// Subscribers ignore all updates.

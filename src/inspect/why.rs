@@ -328,8 +328,7 @@ impl Facts<'_> {
                 format!("sleeps in step {step} for another {}", span(next))
             }
             Some(next) if finite(next).is_none() => {
-                "sleeps between two steps; if it reads messages, its next call or cast wakes it"
-                    .into()
+                "sleeps between two steps; if it reads messages, its next call wakes it".into()
             }
             Some(next) => format!("sleeps between two steps; step {step} begins in {}", span(next)),
             None if account.began.is_some() => {

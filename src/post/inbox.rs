@@ -255,7 +255,7 @@ impl Inbox {
         (!self.has_left.load(Ordering::Acquire)).then(|| self.mailbox.get_or_init(attend))
     }
 
-    /// The task takes no more messages here. Calls that wait go back, and casts follow the task.
+    /// The task takes no more messages here. Calls that wait go back to their callers.
     pub(crate) fn leave(&self) {
         if !self.has_left.swap(true, Ordering::AcqRel)
             && let Some(mailbox) = self.mailbox.get()
@@ -270,13 +270,6 @@ impl Inbox {
         if self.desk.close() {
             self.office.close_desk(&self.desk);
         }
-    }
-
-    /// Treats the task's callers and subscribers as if its node had crashed.
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn disconnect(&self) {
-        self.close();
-        self.mailbox.get().inspect(|mailbox| mailbox.drop_casts("its node has crashed"));
     }
 }
 

@@ -108,11 +108,10 @@ pub(crate) enum Purpose {
     Confirm(u64, u64),
     #[serde(rename = "e")]
     Fetch(Fetch),
-    /// Asks whether the node holds casts that have yet to follow the task. The answer also shows
-    /// that the sender's earlier letters have arrived.
+    /// Sent only by 0.5.0: asks whether the node holds casts that have yet to follow the task. It never does.
     #[serde(rename = "f")]
     Flush,
-    /// A cast that follows its task. It needs no place in the mailbox, because its node may be about to exit.
+    /// Sent only by 0.5.0: a cast that has followed its task to this node.
     #[serde(rename = "m")]
     Forwarded,
 }

@@ -79,13 +79,13 @@ impl Body {
 }
 
 /// A message on its way to a process.
-pub(crate) struct Envelope {
-    pub(crate) body: Body,
+struct Envelope {
+    body: Body,
     /// None for a cast.
     reply: Option<Reply>,
     place: Place,
     /// The node that has written it, unless that is this node.
-    pub(crate) sender: Option<SessionId>,
+    sender: Option<SessionId>,
 }
 
 /// Decodes a message. The flag says that its sender may run a newer build.
@@ -110,18 +110,6 @@ pub(super) enum Place {
     Any(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
     /// Of those that a writer elsewhere has: it is told.
     Numbered(Box<Numbered>, Arc<OwnedSemaphorePermit>),
-    /// Of a cast that has followed its task: only its memory.
-    Forwarded(OwnedSemaphorePermit),
-}
-
-/// Who reads a mailbox.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Status {
-    /// A process, or a task's loop on this node.
-    Attended,
-    /// Nobody. The mailbox holds casts until they have followed their task, and takes no call.
-    Unattended,
-    Closed,
 }
 
 /// The messages that wait for a name on this node.
@@ -139,9 +127,8 @@ struct Shared {
 }
 
 struct Queue {
-    status: Status,
+    is_closed: bool,
     messages: VecDeque<Envelope>,
-    /// Empty unless the mailbox is attended.
     deferred: Vec<Deferred>,
     is_in_review: bool,
     /// None unless an actor attends the mailbox.
@@ -159,12 +146,11 @@ pub(super) enum Refusal {
 }
 
 impl Mailbox {
-    pub(super) fn new(name: Name, losses: Arc<Losses>, is_attended: bool) -> Self {
-        let status = if is_attended { Status::Attended } else { Status::Unattended };
+    pub(super) fn new(name: Name, losses: Arc<Losses>) -> Self {
         Self(Arc::new(Shared {
             name,
             queue: Mutex::new(Queue {
-                status,
+                is_closed: false,
                 messages: VecDeque::new(),
                 deferred: Vec::new(),
                 is_in_review: false,
@@ -221,8 +207,7 @@ impl Mailbox {
         }
     }
 
-    /// If nobody reads the mailbox, a call goes back to its caller, and a cast is returned. A cast
-    /// from another node stays in an unattended mailbox, because its sender has not kept it.
+    /// If the mailbox has closed, a call goes back to its caller, and a cast is returned.
     pub(super) fn deliver(
         &self,
         body: Body,
@@ -231,9 +216,7 @@ impl Mailbox {
         sender: Option<&SessionId>,
     ) -> Result<(), Body> {
         let mut queue = self.0.queue.lock();
-        let may_stay =
-            reply.is_none() && matches!(place, Place::Numbered(..) | Place::Forwarded(_));
-        if queue.status == Status::Attended || (queue.status == Status::Unattended && may_stay) {
+        if !queue.is_closed {
             queue.messages.push_back(Envelope { body, reply, place, sender: sender.cloned() });
             drop(queue);
             self.0.arrived.notify_waiters();
@@ -252,19 +235,19 @@ impl Mailbox {
         }
     }
 
-    pub(crate) fn report(&self, loss: Loss, messages: usize, cause: impl Display) {
+    fn report(&self, loss: Loss, messages: usize, cause: impl Display) {
         self.0.losses.report(loss, self.name().as_str(), messages, cause);
     }
 
     /// Takes the oldest message that `open` can read, and whose caller still waits. An unreadable
-    /// message is refused, unless it is from another node and there is a `review` to begin.
+    /// message is refused, unless it is a call from another node and there is a `review` to begin.
     pub(super) fn take<M>(
         &self,
         open: Open<M>,
         review: Option<&Review<'_>>,
     ) -> Option<(M, Option<Reply>)> {
         loop {
-            let Envelope { body, mut reply, place, sender } = self.pop(Status::Attended)?;
+            let Envelope { body, mut reply, place, sender } = self.pop()?;
             if let Some(reply) =
                 reply.take_if(|it| it.deadline.is_some_and(|at| at <= Instant::now()))
             {
@@ -272,6 +255,8 @@ impl Mailbox {
                 reply.send(Err(Undelivered::Expired));
                 continue;
             }
+            // A cast would not follow its task to the newer build.
+            let review = review.filter(|_| reply.is_some());
             let copy = sender.as_ref().and_then(|_| body.encoded().ok());
             let is_newer =
                 review.zip(sender.as_ref()).is_some_and(|(it, by)| (it.may_be_newer)(by));
@@ -297,9 +282,9 @@ impl Mailbox {
         }
     }
 
-    fn pop(&self, status: Status) -> Option<Envelope> {
+    fn pop(&self) -> Option<Envelope> {
         let mut queue = self.0.queue.lock();
-        let next = (queue.status == status).then(|| queue.pop_in_order())??;
+        let next = queue.messages.pop_front()?;
         if queue.holds_back(&next).is_some() {
             queue.messages.push_front(next);
             return None;
@@ -324,78 +309,28 @@ impl Mailbox {
         self.0.queue.lock().messages.is_empty()
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.0.queue.lock().status == Status::Closed
-    }
-
-    pub(crate) fn is_unattended(&self) -> bool {
-        self.0.queue.lock().status == Status::Unattended
-    }
-
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Lets a task's loop read an unattended mailbox. False for any other mailbox.
-    pub(super) fn attend(&self) -> bool {
+    /// The reader has ended. Calls go back to their callers, who may send them again. Casts are
+    /// dropped, and reported with this `cause`.
+    pub(super) fn close(&self, cause: &str) {
         let mut queue = self.0.queue.lock();
-        let is_free = queue.status == Status::Unattended;
-        if is_free {
-            queue.status = Status::Attended;
-        }
-        is_free
-    }
-
-    /// The task's loop has ended. Calls go back to their callers, and casts stay.
-    pub(super) fn leave(&self) {
-        let mut queue = self.0.queue.lock();
-        if queue.status == Status::Attended {
-            queue.status = Status::Unattended;
-        }
-        queue.restore_deferred();
-        let screen = queue.screen.take();
-        let (calls, casts) =
-            queue.messages.drain(..).partition(|envelope| envelope.reply.is_some());
-        queue.messages = casts;
+        queue.is_closed = true;
+        self.0.capacity.close();
+        let deferred = std::mem::take(&mut queue.deferred).into_iter().map(|it| it.envelope);
+        let (unread, screen) = (std::mem::take(&mut queue.messages), queue.screen.take());
         drop((queue, screen));
-        hand_back(calls);
-    }
-
-    /// Takes the oldest cast out of an unattended mailbox.
-    pub(crate) fn pop_cast(&self) -> Option<Envelope> {
-        self.pop(Status::Unattended)
-    }
-
-    /// Undoes [`Mailbox::pop_cast`].
-    pub(crate) fn put_back(&self, cast: Envelope) {
-        self.0.queue.lock().messages.push_front(cast);
-        self.0.arrived.notify_waiters();
-    }
-
-    /// Closes an unattended mailbox that is empty. Returns whether the mailbox is closed.
-    pub(super) fn close_if_spent(&self) -> bool {
-        let mut queue = self.0.queue.lock();
-        if queue.status == Status::Unattended && queue.messages.is_empty() {
-            queue.status = Status::Closed;
-            self.0.capacity.close();
+        let mut casts = 0;
+        for Envelope { body, reply, .. } in deferred.chain(unread) {
+            match reply {
+                Some(reply) => reply.hand_back(body),
+                None => casts += 1,
+            }
         }
-        queue.status == Status::Closed
-    }
-
-    /// Drops the casts of an unattended mailbox, and reports them.
-    pub(crate) fn drop_casts(&self, cause: &str) {
-        let casts = std::iter::from_fn(|| self.pop_cast()).count();
         if casts > 0 {
             self.report(Loss::Unknown, casts, cause);
-        }
-    }
-}
-
-/// Nobody has taken these calls, so their callers may send them again.
-fn hand_back(calls: VecDeque<Envelope>) {
-    for Envelope { body, reply, .. } in calls {
-        if let Some(reply) = reply {
-            reply.hand_back(body);
         }
     }
 }
@@ -417,10 +352,7 @@ impl Letters {
 
 impl Drop for Letters {
     fn drop(&mut self) {
-        self.0.leave();
-        while !self.0.close_if_spent() {
-            self.0.drop_casts("its process has ended");
-        }
+        self.0.close("its process has ended");
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 pub(super) use self::context::Context;
 use self::line::Line;
 use self::post::{Post, ticket_of};
-use self::tasks::Tasks;
+use self::tasks::{Tasks, UNREAD_CAST};
 use super::flow::{Windows, is_told};
 use super::letter::{Letter, Purpose, Terms, Ticket, Undelivered};
 use super::losses::Loss;
@@ -267,7 +267,7 @@ impl Office {
 
     /// Creates a process's mailbox, which gets no messages until it is installed.
     pub(crate) fn new_mailbox(&self, name: &Name) -> (Mailbox, Letters) {
-        let mailbox = Mailbox::new(name.clone(), Arc::clone(&self.line.context.losses), true);
+        let mailbox = Mailbox::new(name.clone(), Arc::clone(&self.line.context.losses));
         (mailbox.clone(), Letters(mailbox))
     }
 
@@ -351,22 +351,6 @@ impl Office {
             sent = send => Some(sent),
             () = self.line.silences.wait(to, limit) => None,
         }
-    }
-
-    /// Sends a cast after its task, however many wait there. Cancel-safe.
-    pub(crate) async fn forward_cast(
-        &self,
-        to: &SessionId,
-        name: &Name,
-        body: Bytes,
-        sender: Option<SessionId>,
-    ) -> Result<(), Undeliverable> {
-        if self.serves(to) != Some(true) {
-            return self.cast(to, name, Body::Encoded(body)).await;
-        }
-        let ((_, mailer), purpose) = (self.way()?, Some(Purpose::Forwarded));
-        let letter = Post::new(name, body, purpose).letter(sender);
-        self.mail(mailer, (to, self.line.relay_to(to)), name, &letter).await
     }
 
     /// Sends a message and waits for the answer. Cancel-safe, but for what the process has done by then.
@@ -535,44 +519,24 @@ impl Office {
             let reply = post.call.map_or_else(|| Reply::new(drop), |call| reply(&post.to, call));
             return self.serve(by, &post.to, purpose, reply);
         }
-        let is_forwarded = post.purpose == Some(Purpose::Forwarded);
-        let follows_task = self.scope == Scope::Tasks
-            && post.call.is_none()
-            && (post.number.is_some() || is_forwarded);
-        let mailbox = match follows_task {
-            true => Some(self.mailbox_for_cast(&post.to)),
-            // There is a mailbox before its name is held, and until it is lost.
-            false => self
-                .mailbox(&post.to)
-                .filter(|_| from.is_some() || self.elsewhere(by, post.to.as_str()).is_none()),
-        };
-        let Some(mut mailbox) = mailbox else {
+        // There is a mailbox before its name is held, and until it is lost.
+        let is_held_here = || from.is_some() || self.elsewhere(by, post.to.as_str()).is_none();
+        let Some(mailbox) = self.mailbox(&post.to).filter(|_| is_held_here()) else {
             return self.forward((by, via), post, from);
         };
         let (deadline, sender) = (post.deadline(), from.as_ref().unwrap_or(by));
         let Post { to, body, call, number, purpose, .. } = post;
         let mut reply = call.map(|call| reply(&to, call));
         reply.iter_mut().for_each(|it| (it.ticket, it.deadline) = (ticket_of(purpose), deadline));
-        loop {
-            let Some(memory) = self.line.reserve(&body) else {
-                return mailbox.refuse_as_full(reply);
-            };
-            let encoded = || Body::Encoded(body.clone());
-            let put = match number.filter(|_| call.is_none()) {
-                Some(number) => self.put_numbered(&mailbox, (by, number), &body, Arc::new(memory)),
-                None if follows_task => mailbox
-                    .deliver(encoded(), None, Place::Forwarded(memory), Some(sender))
-                    .map_err(|_| Refusal::Untaken),
-                None => mailbox.try_put(encoded(), reply.take(), Some((memory, sender))),
-            };
-            match put {
-                // The mailbox has closed in this instant.
-                Err(Refusal::Untaken) if follows_task => mailbox = self.mailbox_for_cast(&to),
-                Err(Refusal::Untaken) => {
-                    return self.report(Loss::Unknown, &to, "its receiver has ended");
-                }
-                Ok(()) | Err(Refusal::Full) => return,
-            }
+        let Some(memory) = self.line.reserve(&body) else {
+            return mailbox.refuse_as_full(reply);
+        };
+        let put = match number.filter(|_| call.is_none()) {
+            Some(number) => self.put_numbered(&mailbox, (by, number), &body, Arc::new(memory)),
+            None => mailbox.try_put(Body::Encoded(body), reply, Some((memory, sender))),
+        };
+        if matches!(put, Err(Refusal::Untaken)) {
+            self.report(Loss::Unknown, &to, "its receiver has ended");
         }
     }
 
@@ -620,10 +584,13 @@ impl Office {
                 return;
             }
         }
-        // A caller is told, and a member of a group need not take messages.
-        match call.is_some() || to.as_str().contains(MEMBER_SEPARATOR) {
-            true => Loss::Unknown.count(1),
-            false => self.report(Loss::Unknown, &to, "no process has this name here"),
+        match call {
+            None if self.scope == Scope::Tasks => self.report(Loss::Unknown, &to, UNREAD_CAST),
+            None if !to.as_str().contains(MEMBER_SEPARATOR) => {
+                self.report(Loss::Unknown, &to, "no process has this name here");
+            }
+            // A caller is told, and a member of a group need not take messages.
+            _ => Loss::Unknown.count(1),
         }
         if let Some(call) = call {
             self.reply(way_back((by, via), from.as_ref()), &to, call, Err(Undelivered::Unknown));

@@ -85,8 +85,8 @@ use crate::rules::time::Time;
 /// | any code inside `blocking` or `spawn`, your code inside `with_lock`, a long loop of quick calls | The code continues. Check [`Cx::stopping`]. |
 /// | a stream such as `watch`, or `Held::lost` | The wait continues, because the step may be doing other work too. `select!` it with [`Cx::leaving`]. |
 ///
-/// In a move, a step that has an unanswered call, or has read a cast, first gets `stop_grace` to
-/// finish. A [protected](crate::Task::uninterrupted_for) step gives up only its waits for input.
+/// In a move, a step that has an unanswered call first gets `stop_grace` to finish. A
+/// [protected](crate::Task::uninterrupted_for) step gives up only its waits for input.
 pub struct Cx {
     shared: Arc<Shared>,
     turn: Turn,
@@ -235,19 +235,19 @@ impl Shared {
     }
 
     /// As [`Shared::leaving`], for a wait that then fails its step. A move first gives the step time
-    /// to answer its open calls, and to finish with the casts that it has read.
+    /// to answer its open calls.
     pub(crate) async fn yields(&self) {
         self.leaving().await;
         let desk = self.inbox.desk();
         let moves = matches!(self.commands.borrow().halt, Some(Halt::WithSlot(_)));
-        if !moves || self.spec.kind.is_internal() || !desk.has_work_in_hand() {
+        if !moves || self.spec.kind.is_internal() || !desk.is_serving() {
             return;
         }
         let rest = (desk.leaving_since() + self.stop_grace).since(self.clock.boot());
         let answered = async {
             loop {
                 let change = desk.change();
-                if !desk.has_work_in_hand() {
+                if !desk.is_serving() {
                     break;
                 }
                 change.await;

@@ -12,13 +12,13 @@ use crate::rules::branch;
 ///
 /// If a task mainly serves calls, write an [actor](crate::actor) instead.
 impl Cx {
-    /// Returns the next message sent to this task with [`Handle::ask`](crate::Handle::ask),
-    /// [`call`](crate::Handle::call) or [`cast`](crate::Handle::cast), or `None` if none is waiting.
+    /// Returns the next message sent to this task with [`Handle::ask`](crate::Handle::ask) or
+    /// [`call`](crate::Handle::call), or `None` if none is waiting.
     ///
     /// The node accepts calls for the task from the first call of this method until the task leaves
-    /// the node. Outside that period, a call waits on the caller's node. Unread casts follow the
-    /// task. A call whose timeout has passed is skipped. A message that does not have the type `M`
-    /// is refused, unless its sender has a newer build: the task then moves to a newer build first.
+    /// the node. Outside that period, a call waits on the caller's node. A call whose timeout has
+    /// passed is skipped. A message that does not have the type `M` is refused, unless its sender
+    /// has a newer build: the task then moves to a newer build first.
     ///
     /// Such a message waits for up to 60 s. It is refused if the task is pinned, or if no newer
     /// node can take the task. So deploy workers before the nodes that only call them.

@@ -338,7 +338,7 @@ pub trait Task: Send + Sync + 'static {
     }
 
     /// The time without a message after which a task of this kind leaves memory, and is only a row
-    /// in the store. Its next call or cast brings it back, and its subscribers stay subscribed.
+    /// in the store. Its next call brings it back, and its subscribers stay subscribed.
     /// Default: `None`, never.
     ///
     /// After that time, [`Cx::receive`] returns `None`. If the step then returns [`Step::More`], the
@@ -579,7 +579,7 @@ pub enum Step<O> {
     /// by the wall clock, and never for longer than the whole delay. A node of version 0.1.0
     /// does not know of the wait, and calls the step at once.
     ///
-    /// A call or a cast ends a wait of 10 s or more, if the step that
+    /// A call ends a wait of 10 s or more, if the step that
     /// returned the wait has looked for messages with [`Cx::try_receive`] or [`Cx::receive`]. Such
     /// a task keeps its deadline in its state, and compares it with [`Cx::now`].
     /// A signal ends a wait of any length, if the step has looked for that signal in vain

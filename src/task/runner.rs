@@ -443,7 +443,7 @@ impl Runner {
     /// See [`Inbox::disconnect`].
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn disconnect(&self, name: &Name) {
-        self.tasks.get(name).inspect(|entry| entry.shared.inbox.disconnect());
+        self.tasks.get(name).inspect(|entry| entry.shared.inbox.close());
     }
 
     /// Drops the keys and events that have expired. Call it once a second.

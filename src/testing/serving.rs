@@ -79,17 +79,6 @@ impl<J: Job> TestRun<J> {
         self.wait_for(self.handle().ask(message).key(key))
     }
 
-    /// Puts a message into the task's mailbox, as [`Handle::cast`](crate::Handle::cast) does. The
-    /// task runs only if it has no mailbox yet, or if that is full. An unread cast follows the task
-    /// in a handover, and is lost in a crash.
-    ///
-    /// # Errors
-    /// The same as for `Handle::cast`.
-    #[track_caller]
-    pub fn cast<M: Message>(&mut self, message: M) -> Result<(), MailError> {
-        self.wait_for(self.handle().cast(message))
-    }
-
     /// Subscribes to the task's events from the first one in its backlog. They come at once, and may
     /// be rolled back. Read them with [`TestRun::updates`]. The task may run for a few milliseconds.
     #[track_caller]

@@ -256,12 +256,10 @@ const WORKLOAD_CASES: [Case; 23] = [
     (Planted::CommandsDropped, Invariant::W8, "after its cancel"),
 ];
 
-const ROOM_CASES: [Case; 10] = [
+const ROOM_CASES: [Case; 8] = [
     (Planted::AnswersUnsaved, Invariant::W10, "has lost the write"),
     (Planted::CallKeysDropped, Invariant::W10, "twice in its state"),
-    (Planted::CastsDropped, Invariant::W10, "has lost the cast"),
-    (Planted::CastsDropped, Invariant::W2, "has not served the write"),
-    (Planted::CastsDelayed, Invariant::W10, "before the cast"),
+    (Planted::CallsDropped, Invariant::W2, "has not served the write"),
     (Planted::PositionsDropped, Invariant::W11, "events the entry"),
     (Planted::EventsDropped, Invariant::W2, "has left the follower"),
     (Planted::EventsDropped, Invariant::W11, "has missed the event"),

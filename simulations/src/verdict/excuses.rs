@@ -16,7 +16,6 @@ pub(crate) enum Excuse {
     RunLostInFailover,
     WriteLostInFailover,
     WriteLostToRival,
-    CastInFault,
     RoomHasEnded,
     StaleOwner,
     CommandAwaitsStore,
@@ -43,7 +42,6 @@ impl Excuse {
     pub(crate) const fn cap(self) -> Excused {
         let (cases, broken) = match self {
             Self::NotCalm => (30_000, 8_500),
-            Self::CastInFault => (5_500, 330),
             Self::AcceptedInFault | Self::DiscardedState => (3_300, 15),
             Self::StartedInFault => (2_500, 15),
             Self::SecondCopy | Self::NodeFull => (2_000, 20),

@@ -118,7 +118,7 @@ pub(crate) enum Invariant {
     W8,
     /// A saga undoes all of its work, in order, or finishes and undoes none.
     W9,
-    /// A room answers each call, and keeps each acknowledged write once and each sender's casts in order.
+    /// A room answers each call, and keeps each acknowledged write once.
     W10,
     /// A subscriber ends with exactly the events of its room's final state.
     W11,

@@ -16,8 +16,6 @@ use crate::node::shared::timings::DUPLICATE_SIGNAL_WINDOW;
 use crate::registry::{Entry, TaskState};
 use crate::signal::{Signal, Signals};
 
-/// After its tasks have left, a drain waits this long for their casts to follow them.
-const CAST_FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// On a lone node, `Node::drain` first waits this long for the forwarders to end.
 const FORWARDER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -86,8 +84,7 @@ impl Node {
     ///
     /// Tasks move a few at a time, and the others keep working and answering calls. A task starts
     /// another step only if its longest step so far took under 100 ms, or would end before half of
-    /// the [budget](crate::NodeBuilder::drain_budget) has passed. After the tasks have left, the
-    /// call waits up to 3 s for their unread casts to follow them.
+    /// the [budget](crate::NodeBuilder::drain_budget) has passed.
     ///
     /// The drain outlasts its budget while a [protected step](crate::Task::uninterrupted_for) runs.
     /// After the last such step, it has one more budget to hand that task over.
@@ -109,11 +106,6 @@ impl Node {
         let budget = self.local().drain_budget;
         let drained = async {
             let report = self.local().request(|reply| Command::Drain { budget, reply }).await;
-            // Unread casts follow their tasks from here.
-            let office = &self.local().board.tasks;
-            if timeout(CAST_FORWARD_TIMEOUT, office.without_strays()).await.is_err() {
-                office.drop_strays("its task has not resumed before the node that held it stopped");
-            }
             report.unwrap_or_else(|_| self.local().board.report())
         };
         tokio::pin!(drained);

@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::node::backend::messages::Errand;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::HandleError;
-use crate::node::shared::mail::{MAIL_TIMEOUT, MailError};
+use crate::node::shared::mail::MailError;
 use crate::post::{Body, Message};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
@@ -343,42 +343,8 @@ impl<T: Job> Handle<T> {
         patience: Duration,
         message: M,
     ) -> Result<R, MailError> {
-        self.send(Errand::Call, patience, Body::new(message)).await
-    }
-
-    /// Like [`Handle::call`], but expects no reply and does not confirm that the task handled the
-    /// message.
-    ///
-    /// The call waits up to 5 s for the task to run. If the task is slow to read its messages, the
-    /// call waits as [`Names::cast`](crate::Names::cast) does.
-    ///
-    /// A cast wakes the task as a call does. If the task moves before it reads the cast, the cast
-    /// follows it, and the casts of one sender stay in order. A cast waits for up to ten minutes,
-    /// and only in memory: a crash of the node that holds it loses it.
-    ///
-    /// After 2 s, later messages may overtake a cast that is still following its task. A broken
-    /// link loses the casts on their way, and the sender logs how many may be lost. An accepted
-    /// cast is also dropped, counted and logged in these cases:
-    ///
-    /// - The step that has read it fails, or does not end within a move's `stop_grace`. With
-    ///   [`lazy_encoding`](crate::Task::lazy_encoding), that also holds for the later steps until a
-    ///   checkpoint.
-    /// - The run ends first.
-    /// - The node that holds the cast stops before the task runs again.
-    ///
-    /// # Errors
-    /// See [`MailError`]. After an error, the message was not sent.
-    pub async fn cast<M: Message>(&self, message: M) -> Result<(), MailError> {
-        self.send(Errand::Cast, MAIL_TIMEOUT, Body::new(message)).await
-    }
-
-    async fn send<R: Message>(
-        &self,
-        errand: Errand<'_>,
-        patience: Duration,
-        body: Body,
-    ) -> Result<R, MailError> {
-        let sent = pin!(self.node.backend().send(self.recipient()?, errand, patience, body));
+        let (task, body) = (self.recipient()?, Body::new(message));
+        let sent = pin!(self.node.backend().send(task, Errand::Call, patience, body));
         self.node.reporting_cycle(sent).await
     }
 }

@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::Backend;
-use super::casts::await_earlier_casts;
 use super::life::{last_output, receipts_in};
 use super::task::TaskRef;
 use crate::node::shared::mail::{MailError, Way};
@@ -70,7 +69,6 @@ pub(crate) enum Errand<'a> {
     Ask(Key<'a>),
     /// The same, for a task whose calls have no effect unless its state has them.
     AskActor(Key<'a>),
-    Cast,
 }
 
 /// The key by which a task knows a repeated call.
@@ -176,7 +174,7 @@ pub(crate) fn deliver_within<'a>(
         let delivery =
             deliver(backend, task, (errand, ticket, limit), body, (&mut standing, &mut doubt));
         let is_users = task.kind.is_some() || errand.key().is_some();
-        let asked = (is_users && errand != Errand::Cast).then_some(&task.name);
+        let asked = is_users.then_some(&task.name);
         let delivered = {
             let delivery = pin!(delivery);
             match asked {
@@ -267,26 +265,11 @@ async fn deliver(
                 }
                 let keyed = ticket.filter(|_| older.is_none());
                 if office.reaches(way.to) && (keyed.is_none() || office.serves(way.to).is_some()) {
-                    answered(pin!(await_earlier_casts(office, way.name, way.to))).await;
-                    // The task may have moved during that wait, and its last node may be closing.
-                    if now().as_ref() != Some(&on) {
-                        continue;
-                    }
-                    *standing = match errand {
-                        Errand::Cast => MailError::Full { name: name.clone() },
-                        _ => MailError::TimedOut { name: name.clone() },
-                    };
+                    *standing = MailError::TimedOut { name: name.clone() };
                     let deadline = Instant::now().checked_add(limit.left());
                     let terms = Terms { ticket: keyed, deadline };
                     let copy = keyed.and_then(|_| body.encoded().ok());
-                    let sent = match errand {
-                        Errand::Cast => {
-                            let sent = answered(pin!(office.cast(way.to, way.name, body))).await;
-                            // There is no other answer.
-                            sent.inspect(|()| office.note_cast(way.name, way.to)).map(Body::new)
-                        }
-                        _ => answered(pin!(office.call(way.to, way.name, body, terms))).await,
-                    };
+                    let sent = answered(pin!(office.call(way.to, way.name, body, terms))).await;
                     let mut is_full = false;
                     match (sent, copy) {
                         (Ok(answer), _) => return Ok((answer, on)),

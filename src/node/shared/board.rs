@@ -308,7 +308,7 @@ impl Board {
 
     /// Ends every stream and every wait.
     pub(crate) fn close(&self) {
-        self.tasks.stop_forwarding();
+        self.tasks.flush_losses();
         self.registry.close();
         self.names.close();
         self.events.lock().take();

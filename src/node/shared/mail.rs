@@ -154,7 +154,7 @@ pub enum MailError {
     /// The task runs on a node that shares only the store with this node. The message was not
     /// handled.
     #[error(
-        "{name} runs on {by}, and `call` and `cast` need a link to that node: connect the nodes, \
+        "{name} runs on {by}, and `ask` and `call` need a link to that node: connect the nodes, \
          or send a signal instead"
     )]
     NoLink {

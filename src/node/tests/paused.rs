@@ -331,7 +331,10 @@ async fn calls_in_a_step_bring_no_new_work_during_a_pause() {
             sleep(SECOND * 2).await;
             let sends = async {
                 match does {
-                    Does::Receives => task.cast(()).await.unwrap(),
+                    Does::Receives => {
+                        let task = task.clone();
+                        tokio::spawn(async move { task.call::<_, ()>(LIMIT * 4, ()).await });
+                    }
                     Does::AwaitsSignals => task.signal(GO, ()).await.unwrap(),
                     _ => {}
                 }

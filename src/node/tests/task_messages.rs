@@ -23,11 +23,9 @@ async fn a_call_to_a_task_that_has_just_been_started_is_answered() {
     let task = a.run::<Asked>("asked", ()).await.unwrap();
     // Its first step has perhaps not begun.
     task.call::<_, u64>(SOON, "at once".to_owned()).await.unwrap();
-    task.cast("nobody waits for the answer".to_owned()).await.unwrap();
     early.await.unwrap().unwrap();
     assert!(ask(&c, "from a third node").await.is_ok());
-    // Not before what this node has sent.
-    assert_eq!(ask(&a, "end").await, Ok(5));
+    assert_eq!(ask(&a, "end").await, Ok(4));
     for node in [a, b, c] {
         node.close().await;
     }

@@ -71,7 +71,7 @@ pub(super) enum Stall {
 }
 
 impl Desk {
-    /// Notes that the task has received a cast.
+    /// Notes that the task has received a cast, which only a node of 0.5.0 sends.
     pub(in crate::post) fn admit_cast(&self) {
         let mut state = self.state.lock();
         state.count_message();
@@ -345,12 +345,6 @@ impl Desk {
     pub(crate) fn is_serving(&self) -> bool {
         let has_requests = self.state.lock().unanswered > 0;
         has_requests || self.waits_for_step()
-    }
-
-    /// Whether a call would fail, or a cast would be lost, if the present step gave up now.
-    pub(crate) fn has_work_in_hand(&self) -> bool {
-        let has_casts = self.state.lock().casts > 0;
-        has_casts || self.is_serving()
     }
 }
 

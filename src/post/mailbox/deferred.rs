@@ -1,50 +1,27 @@
-//! Messages that a task's build cannot read, while the node looks for a newer build (Rule 41).
+//! Calls that a task's build cannot read, while the node looks for a newer build (Rule 41).
 
-use super::{Body, Envelope, Mailbox, Queue, Status};
+use super::{Body, Envelope, Mailbox};
 use crate::post::letter::Undelivered;
 use crate::rules::ids::SessionId;
 
-/// A message that waits for its task to move. It keeps its place in the mailbox's bounds.
+/// A call that waits for its task to move. It keeps its place in the mailbox's bounds.
 pub(super) struct Deferred {
     pub(super) envelope: Envelope,
-    /// Why it cannot be read. None if it only must not overtake an earlier cast.
-    refusal: Option<Undelivered>,
-}
-
-impl Queue {
-    /// Takes the oldest message whose sender has no deferred cast.
-    pub(super) fn pop_in_order(&mut self) -> Option<Envelope> {
-        loop {
-            let envelope = self.messages.pop_front()?;
-            let precedes = |it: &Deferred| {
-                it.envelope.reply.is_none() && it.envelope.sender == envelope.sender
-            };
-            if !self.deferred.iter().any(precedes) {
-                return Some(envelope);
-            }
-            self.deferred.push(Deferred { envelope, refusal: None });
-        }
-    }
-
-    /// Puts all deferred messages back, for the task's next loop.
-    pub(super) fn restore_deferred(&mut self) {
-        for Deferred { envelope, .. } in std::mem::take(&mut self.deferred).into_iter().rev() {
-            self.messages.push_front(envelope);
-        }
-    }
+    /// Why it cannot be read.
+    refusal: Undelivered,
 }
 
 impl Mailbox {
     /// Returns whether a review has to begin.
     pub(super) fn defer(&self, envelope: Envelope, refusal: Undelivered) -> bool {
         let mut queue = self.0.queue.lock();
-        if queue.status != Status::Attended {
+        if queue.is_closed {
             drop(queue);
             self.refuse(envelope.reply, refusal);
             return false;
         }
         debug_assert!(matches!(envelope.body, Body::Encoded(_)), "it has come over a link");
-        queue.deferred.push(Deferred { envelope, refusal: Some(refusal) });
+        queue.deferred.push(Deferred { envelope, refusal });
         !std::mem::replace(&mut queue.is_in_review, true)
     }
 
@@ -56,18 +33,12 @@ impl Mailbox {
         sender
     }
 
-    /// Refuses a sender's unreadable messages, and lets the task read its other ones.
+    /// Refuses a sender's unreadable calls.
     pub(crate) fn refuse_deferred(&self, sender: &SessionId) {
-        let (mut queue, mut refused) = (self.0.queue.lock(), Vec::new());
-        let own = queue.deferred.extract_if(.., |it| it.envelope.sender.as_ref() == Some(sender));
-        for Deferred { envelope, refusal } in Vec::from_iter(own).into_iter().rev() {
-            match refusal {
-                Some(refusal) => refused.push((envelope, refusal)),
-                None => queue.messages.push_front(envelope),
-            }
+        let is_own = |it: &mut Deferred| it.envelope.sender.as_ref() == Some(sender);
+        let refused = Vec::from_iter(self.0.queue.lock().deferred.extract_if(.., is_own));
+        for Deferred { envelope, refusal } in refused {
+            self.refuse(envelope.reply, refusal);
         }
-        drop(queue);
-        refused.into_iter().for_each(|(envelope, refusal)| self.refuse(envelope.reply, refusal));
-        self.0.arrived.notify_waiters();
     }
 }

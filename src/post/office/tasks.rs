@@ -1,13 +1,11 @@
-//! What the office of tasks does beyond that of names: it keeps their desks, and holds the casts that
-//! have yet to follow their tasks (Rule 41).
+//! What the office of tasks does beyond that of names: it keeps their desks, their open calls, and
+//! the mailboxes that wait for a review (Rule 41).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dashmap::Entry;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -20,37 +18,19 @@ use crate::rules::ids::{Name, SessionId};
 
 /// The desks of ended loops stay for their events: so many, with so many bytes.
 const CLOSED_DESKS: (usize, usize) = (4096, 32 << 20);
-/// A sender remembers at least this long where its last cast to a task went.
-const LAST_CAST_TTL: Duration = Duration::from_secs(60);
-/// It follows its casts through at most so many nodes, and then forgets the oldest.
-const MAX_CAST_HOLDERS: usize = 8;
 
-const CLOSED: &str = "the node that held it has closed";
+/// Only a node of 0.5.0 sends casts to tasks. They need a task that reads its messages on this node.
+pub(super) const UNREAD_CAST: &str = "a node of handover 0.5.0 has sent this task a cast, and the \
+                                      task has not read it here: use `ask` or a signal instead";
 
 #[derive(Default)]
 pub(super) struct Tasks {
     desks: Mutex<Desks>,
-    strays: Mutex<Strays>,
-    strays_changed: Notify,
+    /// The mailboxes with deferred messages that nobody reviews yet.
+    unreviewed: Mutex<Vec<Mailbox>>,
+    review_due: Notify,
     /// The keyed calls of this node that may still be repeated.
     asking: Mutex<BTreeSet<(Name, u64)>>,
-    last_casts: Mutex<LastCasts>,
-}
-
-#[derive(Default)]
-struct LastCasts {
-    /// For each task, the nodes that may hold this node's unread casts, oldest first, and the time of the last cast.
-    casts: BTreeMap<Name, (Vec<SessionId>, Instant)>,
-    /// Their number after the last sweep.
-    swept: usize,
-}
-
-fn add_holder(holders: &mut Vec<SessionId>, newest: &SessionId) {
-    holders.retain(|holder| holder != newest);
-    if holders.len() >= MAX_CAST_HOLDERS {
-        holders.remove(0);
-    }
-    holders.push(newest.clone());
 }
 
 #[derive(Default)]
@@ -61,19 +41,6 @@ struct Desks {
     closed_bytes: usize,
     /// The newest run whose events were evicted. The ids of runs begin with their time.
     dropped_until: Option<Uuid>,
-}
-
-/// The mailboxes with messages that their tasks cannot read here.
-#[derive(Default)]
-struct Strays {
-    /// The mailboxes with deferred messages that nobody reviews yet.
-    deferring: Vec<Mailbox>,
-    /// The unattended ones that nobody forwards yet.
-    new: Vec<Mailbox>,
-    /// The names of all unattended ones.
-    names: BTreeSet<Name>,
-    /// Nobody forwards casts any more.
-    is_closed: bool,
 }
 
 /// A keyed call, for as long as it may be repeated.
@@ -90,145 +57,41 @@ impl Drop for Asking<'_> {
 }
 
 impl Office {
-    /// Gives a task's loop its mailbox, with the casts that have waited for the task here.
+    /// Gives a task's loop its mailbox.
     pub(in crate::post) fn attend(&self, name: &Name) -> Mailbox {
-        let new = || Mailbox::new(name.clone(), Arc::clone(&self.line.context.losses), true);
-        match self.boxes.entry(name.clone()) {
-            Entry::Occupied(held) if held.get().attend() => held.get().clone(),
-            entry => entry.insert(new()).clone(),
-        }
+        let mailbox = Mailbox::new(name.clone(), Arc::clone(&self.line.context.losses));
+        self.boxes.insert(name.clone(), mailbox.clone());
+        mailbox
     }
 
     /// A task's loop takes no more messages.
     pub(in crate::post) fn leave(&self, mailbox: &Mailbox) {
-        mailbox.leave();
-        match mailbox.close_if_spent() {
-            true => self.remove(mailbox),
-            false => self.add_stray(mailbox.clone()),
-        }
-    }
-
-    /// The mailbox for a cast to a task that may not be here.
-    pub(super) fn mailbox_for_cast(&self, name: &Name) -> Mailbox {
-        let new = match self.boxes.entry(name.clone()) {
-            Entry::Occupied(held) if !held.get().is_closed() => return held.get().clone(),
-            entry => {
-                let losses = Arc::clone(&self.line.context.losses);
-                entry.insert(Mailbox::new(name.clone(), losses, false)).clone()
-            }
-        };
-        self.add_stray(new.clone());
-        new
-    }
-
-    fn add_stray(&self, mailbox: Mailbox) {
-        let mut strays = self.tasks.strays.lock();
-        if strays.is_closed {
-            drop(strays);
-            mailbox.drop_casts(CLOSED);
-        } else if strays.names.insert(mailbox.name().clone()) {
-            strays.new.push(mailbox);
-            self.tasks.strays_changed.notify_waiters();
-        }
-    }
-
-    /// Waits for unattended mailboxes that nobody forwards yet. Cancel-safe.
-    pub(crate) async fn new_strays(&self) -> Vec<Mailbox> {
-        self.until(|strays| (!strays.new.is_empty()).then(|| std::mem::take(&mut strays.new))).await
+        mailbox.close(UNREAD_CAST);
+        self.remove(mailbox);
     }
 
     pub(in crate::post) fn begin_review(&self, mailbox: &Mailbox) {
-        self.tasks.strays.lock().deferring.push(mailbox.clone());
-        self.tasks.strays_changed.notify_waiters();
+        self.tasks.unreviewed.lock().push(mailbox.clone());
+        self.tasks.review_due.notify_waiters();
     }
 
     /// Waits for a mailbox with deferred messages that nobody reviews yet. Cancel-safe.
     pub(crate) async fn next_review(&self) -> Mailbox {
-        self.until(|strays| strays.deferring.pop()).await
-    }
-
-    /// Waits until every cast has followed its task, or was dropped. Cancel-safe.
-    pub(crate) async fn without_strays(&self) {
-        self.until(|strays| (strays.names.is_empty() || strays.is_closed).then_some(())).await;
-    }
-
-    async fn until<T>(&self, check: impl Fn(&mut Strays) -> Option<T>) -> T {
         loop {
-            let changed = self.tasks.strays_changed.notified();
-            if let Some(found) = check(&mut self.tasks.strays.lock()) {
-                return found;
+            let due = self.tasks.review_due.notified();
+            if let Some(mailbox) = self.tasks.unreviewed.lock().pop() {
+                return mailbox;
             }
-            changed.await;
+            due.await;
         }
     }
 
-    /// Ends the forwarding for a name, or returns the mailbox that still has casts to forward.
-    pub(crate) fn finish_stray(&self, name: &Name) -> Option<Mailbox> {
-        let mut strays = self.tasks.strays.lock();
-        if let Some(mailbox) = self.mailbox(name) {
-            if mailbox.close_if_spent() {
-                self.remove(&mailbox);
-            } else if mailbox.is_unattended() {
-                return Some(mailbox);
-            }
-        }
-        strays.names.remove(name);
-        self.tasks.strays_changed.notify_waiters();
-        None
-    }
-
-    /// Drops and reports the casts that have yet to follow their tasks.
-    pub(crate) fn drop_strays(&self, cause: &str) {
-        let names = self.tasks.strays.lock().names.clone();
-        names.iter().filter_map(|name| self.mailbox(name)).for_each(|it| it.drop_casts(cause));
-    }
-
-    /// The node has closed.
-    pub(crate) fn stop_forwarding(&self) {
-        self.tasks.strays.lock().is_closed = true;
-        self.drop_strays(CLOSED);
+    /// Logs the lost messages that no line has named yet. Call it when the node closes.
+    pub(crate) fn flush_losses(&self) {
         self.line.context.losses.flush();
-        self.tasks.strays_changed.notify_waiters();
     }
 
-    /// Notes where a cast to a task has gone.
-    pub(crate) fn note_cast(&self, name: &Name, to: &SessionId) {
-        let LastCasts { casts, swept } = &mut *self.tasks.last_casts.lock();
-        let (holders, at) =
-            casts.entry(name.clone()).or_insert_with(|| (Vec::new(), Instant::now()));
-        *at = Instant::now();
-        if !holders.contains(to) {
-            add_holder(holders, to);
-        }
-        if casts.len() > 2 * (*swept).max(512) {
-            casts.retain(|_, (_, at)| at.elapsed() < LAST_CAST_TTL);
-            *swept = casts.len();
-        }
-    }
-
-    /// Notes where a task runs now, because this node's unread casts follow it there.
-    pub(crate) fn note_owner(&self, name: &Name, owner: &SessionId) {
-        let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
-        if let Some((holders, _)) = casts.get_mut(name).filter(|it| it.1.elapsed() < LAST_CAST_TTL)
-        {
-            add_holder(holders, owner);
-        }
-    }
-
-    /// The nodes that may still hold casts of this node to a task, which now runs `on` another one. Oldest first.
-    pub(crate) fn earlier_holders(&self, name: &Name, on: &SessionId) -> Vec<SessionId> {
-        let LastCasts { casts, .. } = &*self.tasks.last_casts.lock();
-        let holders = casts.get(name).into_iter().flat_map(|(holders, _)| holders);
-        holders.filter(|holder| *holder != on).cloned().collect()
-    }
-
-    /// Forgets nodes that have passed the casts on.
-    pub(crate) fn forget_holders(&self, name: &Name, earlier: &[SessionId]) {
-        let LastCasts { casts, .. } = &mut *self.tasks.last_casts.lock();
-        if let Some((holders, _)) = casts.get_mut(name) {
-            holders.retain(|holder| !earlier.contains(holder));
-        }
-    }
+    pub(crate) const fn note_owner(&self, _: &Name, _: &SessionId) {}
 
     /// Gives a call its identity. `key` is the user's.
     pub(crate) fn ask<'a>(
@@ -289,10 +152,7 @@ impl Office {
     /// Handles a letter that is not for the task's own code.
     pub(super) fn serve(&self, from: &SessionId, name: &Name, purpose: Purpose, reply: Reply) {
         match (purpose, self.desk(name)) {
-            (Purpose::Flush, _) => {
-                let holds_casts = self.mailbox(name).is_some_and(|it| it.is_unattended());
-                reply.send(Ok(Body::new(holds_casts)));
-            }
+            (Purpose::Flush, _) => reply.send(Ok(Body::new(false))),
             (Purpose::Fetch(fetch), Some(desk)) => desk.fetch(from, fetch, reply),
             (Purpose::Fetch(fetch), None)
                 if Some(fetch.run) <= self.tasks.desks.lock().dropped_until =>

@@ -132,23 +132,12 @@ fn failed_step_fails_its_saved_answer() {
 }
 
 #[test]
-fn unread_cast_follows_a_handover_and_is_lost_in_a_crash() {
-    let mut run = start();
-    run.cast(Call::Add(1)).unwrap();
-    run.cast(Call::Add(2)).unwrap();
-    run.hand_over();
-    assert_eq!(read(&mut run), 3);
-    run.cast(Call::Add(4)).unwrap();
-    run.crash();
-    assert_eq!(read(&mut run), 3);
-}
-
-#[test]
 fn crash_rolls_back_only_the_events_that_came_at_once() {
     let mut run = start();
     let (mut at_once, mut saved) = (run.subscribe(), run.subscribe_saved());
     assert_eq!(run.ask(Call::Add(1)), Ok(1));
-    run.cast(Call::AddSlowly(2)).unwrap();
+    let slow = run.call::<_, u64>(MS * 10, Call::AddSlowly(2));
+    assert!(matches!(slow, Err(MailError::TimedOut { .. })), "{slow:?}");
     assert_eq!(shown(run.updates(&mut at_once)), ["1: 1", "2: 2"]);
     assert_eq!(shown(run.updates(&mut saved)), ["1: 1"]);
     run.crash();

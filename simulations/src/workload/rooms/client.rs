@@ -1,6 +1,5 @@
 //! The rooms' callers and subscribers. Each tells the model what it gets.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -18,8 +17,6 @@ use crate::workload::Workload;
 
 /// Longer than any fault, so that no fault excuses a call that times out.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The time between two casts of a burst.
-const GAP: Duration = Duration::from_millis(60);
 
 /// The work of one process for a room.
 #[derive(Clone, Debug)]
@@ -35,8 +32,6 @@ pub(in crate::workload) struct Errand {
 pub(super) enum Verb {
     /// The write with this number.
     Ask(usize),
-    /// These writes, one after the other.
-    Cast(Range<usize>),
     /// The follower with this number stays subscribed for this long.
     Follow(usize, Duration),
     /// To the node with this id.
@@ -56,7 +51,6 @@ impl Errand {
     async fn on<T: Job<Args = bool>>(&self, workload: &Workload, room: Handle<T>) {
         match &self.verb {
             Verb::Ask(write) => self.ask(workload, &room, *write).await,
-            Verb::Cast(writes) => self.cast(workload, &room, writes.clone()).await,
             Verb::Follow(follower, stay) => self.follow(workload, &room, *follower, *stay).await,
             Verb::Move(to) => {
                 let answer = room.move_to(to.clone()).await;
@@ -66,8 +60,11 @@ impl Errand {
     }
 
     async fn ask<T: Job<Args = bool>>(&self, workload: &Workload, room: &Handle<T>, write: usize) {
-        let Some(sort) = workload.model().write_sent(&self.room, write, &self.by) else { return };
-        let message = Message { write, is_cast: false, closes: sort == Sort::Close };
+        let Some(sort) = workload.model().write_sent(&self.room, write) else { return };
+        if workload.plants(Planted::CallsDropped) {
+            return;
+        }
+        let message = Message { write, closes: sort == Sort::Close };
         let mut asking = room.ask(message).or_start(self.style == Style::Naps).timeout(TIMEOUT);
         if sort != Sort::Call && !workload.plants(Planted::CallKeysDropped) {
             asking = asking.key(write.to_string());
@@ -75,28 +72,6 @@ impl Errand {
         let answer = asking.await;
         tracing::debug!(target: "simulations::workload", name = self.room, write, ?answer, "asked");
         workload.model().call_answered(&self.room, write, &self.by, &answer);
-    }
-
-    async fn cast<T: Job>(&self, workload: &Workload, room: &Handle<T>, writes: Range<usize>) {
-        for write in writes {
-            workload.model().write_sent(&self.room, write, &self.by);
-            let message = Message { write, is_cast: true, closes: false };
-            let answer = match workload.planted {
-                Some(Planted::CastsDropped) => Ok(()),
-                Some(Planted::CastsDelayed) if write % 2 == 0 => {
-                    let room = room.clone();
-                    tokio::spawn(async move {
-                        sleep(GAP * 3).await;
-                        room.cast(message).await
-                    });
-                    Ok(())
-                }
-                _ => room.cast(message).await,
-            };
-            tracing::debug!(target: "simulations::workload", name = self.room, write, ?answer, "cast");
-            workload.model().cast_answered(&self.room, write, &self.by, &answer);
-            sleep(GAP).await;
-        }
     }
 
     async fn follow<T: Job>(

@@ -22,7 +22,6 @@ const PADDING: usize = 300;
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Message {
     pub(super) write: usize,
-    pub(super) is_cast: bool,
     pub(super) closes: bool,
 }
 
@@ -103,14 +102,13 @@ struct Serving<'a> {
 impl Serving<'_> {
     /// Returns whether the room is to end. A step fails only after its event and its answer.
     fn serve(&self, state: &mut Vec<usize>, request: Request<Message>) -> Result<bool> {
-        let Message { write, is_cast, closes } = request.message;
+        let Message { write, closes } = request.message;
         let (entry, fails) = self.workload.model().room_handles(self.cx, self.life, state, write);
         state.push(entry);
         let event: Event = (entry, " ".repeat(self.padding));
         self.cx.emit(&event)?;
-        match is_cast {
-            true => {}
-            false if self.workload.plants(Planted::AnswersUnsaved) => request.answer_unsaved(entry),
+        match self.workload.plants(Planted::AnswersUnsaved) {
+            true => request.answer_unsaved(entry),
             false => request.answer(entry),
         }
         if fails {

@@ -1,7 +1,7 @@
-//! Rooms: tasks that serve calls and casts, and emit an event for each.
+//! Rooms: tasks that serve calls, and emit an event for each.
 //!
 //! `plan` draws the rooms and their traffic, `client` makes the calls, and `kinds` serves them.
-//! `writes` has the rules for calls and casts, and `followers` those for subscribers.
+//! `writes` has the rules for calls, and `followers` those for subscribers.
 //!
 //! Each time that a room handles a write, the model makes an [`Entry`]. The room's state, its answers
 //! and its events are the numbers of entries. So the model knows every state that any copy has had,
@@ -59,8 +59,6 @@ struct Room {
     writes: Vec<Write>,
     /// An entry's number is its index.
     entries: Vec<Entry>,
-    /// The last cast that each process has had accepted.
-    last_casts: BTreeMap<Life, usize>,
     followers: Vec<Follower>,
 }
 

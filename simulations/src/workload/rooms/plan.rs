@@ -23,7 +23,7 @@ const PREFIX: &str = "room-";
 const LIFE: Range<Nanos> = 40 * SECOND..160 * SECOND;
 /// The seconds between two bursts: without jobs, and beside them, where rooms should cost little.
 const EVERY: [u32; 2] = [15, 30];
-/// The number of calls in a burst, and of its casts.
+/// The number of calls in a burst.
 const BURST: usize = 4;
 /// A burst's calls are spread over this time.
 const SPREAD: Nanos = SECOND / 4;
@@ -42,7 +42,7 @@ pub(super) enum Style {
 impl Rooms {
     /// The requests to the store that a task's messages may add in one second. Each message may start
     /// or wake its room, read the room's row, and have a commit of its own. After a fault, the calls
-    /// of several bursts are open at once.
+    /// of several bursts are open at once, and another burst may follow within the second.
     pub(in crate::workload) fn requests_for_messages(&self, task: &str) -> u32 {
         let calls = self.most_calls.get(task).map_or(BURST, |most| BURST.max(*most));
         if task.starts_with(PREFIX) { 3 * (calls + BURST) as u32 } else { 0 }
@@ -76,7 +76,7 @@ impl Model {
     ) -> Vec<(Life, Errand)> {
         let (now, is_calm) = (self.now(), self.is_calm_for(0));
         self.rooms.open_due(now);
-        let Rooms { open, rng: Some(rng), faults, every, .. } = &mut self.rooms else {
+        let Rooms { open, rng: Some(rng), every, .. } = &mut self.rooms else {
             return Vec::new();
         };
         let fault =
@@ -86,13 +86,13 @@ impl Model {
             let mut verbs = Vec::new();
             room.writes.iter_mut().for_each(|it| it.forget_dead_caller(alive, now));
             if now >= room.until {
-                let closes = is_calm && room.may_close(faults, now);
+                let closes = is_calm && room.may_close();
                 room.writes.extend(closes.then(|| Write::new(Sort::Close, now)));
             } else if let Some(at) = fault {
-                room.add_burst(at.saturating_sub(rng.random_range(0..SPREAD)), rng, &mut verbs);
+                room.add_burst(at.saturating_sub(rng.random_range(0..SPREAD)), rng);
             } else if rng.random_ratio(1, *every) {
                 let at = now + rng.random_range(0..SECOND);
-                room.add_burst(at, rng, &mut verbs);
+                room.add_burst(at, rng);
                 let to = self.ready.iter().choose(rng).filter(|_| rng.random_ratio(1, 3));
                 verbs.extend(to.map(|to| (at + SPREAD / 3, Verb::Move(to.host.clone()))));
             }
@@ -109,23 +109,13 @@ impl Model {
 }
 
 impl Room {
-    fn add_burst(&mut self, at: Nanos, rng: &mut SmallRng, verbs: &mut Vec<(Nanos, Verb)>) {
-        // Casts alone must wake a room too, and they cannot start one.
-        let (has_casts, has_calls) = match rng.random_range(0..4) {
-            _ if self.started().is_none() => (false, true),
-            draw => (draw > 0, draw < 3),
-        };
-        for _ in (0..BURST).filter(|_| has_calls) {
+    fn add_burst(&mut self, at: Nanos, rng: &mut SmallRng) {
+        for _ in 0..BURST {
             let sort = if rng.random_ratio(1, 4) { Sort::Call } else { Sort::KeyedCall };
             let mut write = Write::new(sort, at + rng.random_range(0..SPREAD));
             write.fails = rng.random_ratio(1, 25);
             write.repeats = sort == Sort::KeyedCall && rng.random_ratio(1, 6);
             self.writes.push(write);
-        }
-        if has_casts {
-            let first = self.writes.len();
-            self.writes.extend((0..BURST).map(|_| Write::new(Sort::Cast, at)));
-            verbs.push((at, Verb::Cast(first..first + BURST)));
         }
     }
 
@@ -148,9 +138,6 @@ impl Room {
         let life = ready.iter().choose(rng)?;
         match verb {
             Verb::Ask(number) => self.writes[*number].assign(life),
-            Verb::Cast(numbers) => {
-                self.writes[numbers.clone()].iter_mut().for_each(|it| it.assign(life));
-            }
             Verb::Follow(number, _) => self.followers[*number].assign(life),
             Verb::Move(_) => {}
         }

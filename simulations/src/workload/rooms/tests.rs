@@ -24,7 +24,7 @@ fn called(fault: FaultKind, sort: Sort, calls: usize, owner: u32) -> History {
     let (run, by) = (Uuid::nil(), node(owner));
     let entries = vec![Entry { write: 0, parent: None, run, by, at, is_undone: false }];
     history.model.rooms.open.insert(ROOM.to_owned(), Room { writes, entries, ..Room::default() });
-    history.model.write_sent(ROOM, 0, &node(1));
+    history.model.write_sent(ROOM, 0);
     history
 }
 

@@ -1,4 +1,4 @@
-//! The rules for calls and casts: none fails, and none that was acknowledged is lost or reordered.
+//! The rules for calls: none fails, and none that was acknowledged is lost.
 
 use handover::MailError;
 
@@ -8,7 +8,7 @@ use crate::observer::Life;
 use crate::verdict::{Excuse, Invariant, seconds};
 use crate::workload::findings::Findings;
 use crate::workload::model::Model;
-use crate::workload::{GOSSIP, PATIENCE, SECOND};
+use crate::workload::{PATIENCE, SECOND};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sort {
@@ -16,7 +16,6 @@ pub(super) enum Sort {
     Call,
     /// The client repeats it through another node if its process ends.
     KeyedCall,
-    Cast,
     /// The keyed call that ends the room.
     Close,
 }
@@ -38,18 +37,12 @@ pub(super) struct Write {
     handled: Option<Nanos>,
     /// The entries that callers got as answers, each with the time.
     answers: Vec<(usize, Nanos)>,
-    /// When this cast was accepted.
-    accepted: Option<Nanos>,
-    /// The last cast that its process had had accepted before.
-    follows: Option<usize>,
 }
 
 impl Write {
     pub(super) fn new(sort: Sort, at: Nanos) -> Self {
-        let (fails, repeats, caller, sent, handled, answers, accepted, follows) =
-            Default::default();
-        let due = (sort != Sort::Cast).then_some(at);
-        Self { sort, fails, repeats, due, caller, sent, handled, answers, accepted, follows }
+        let (fails, repeats, caller, sent, handled, answers) = Default::default();
+        Self { sort, fails, repeats, due: Some(at), caller, sent, handled, answers }
     }
 
     pub(super) fn assign(&mut self, life: &Life) {
@@ -72,26 +65,13 @@ impl Write {
         self.due = matches!(self.sort, Sort::KeyedCall | Sort::Close).then_some(at);
     }
 
-    /// Whether this is an accepted cast that no fault has met before it was handled and saved.
-    fn is_promised_cast(&self, faults: &Faults, now: Nanos) -> bool {
-        let safe = self.handled.map_or(now, |at| at + GOSSIP);
-        let is_clean = |(sent, _)| !faults.unclean.overlap(sent, safe);
-        self.accepted.is_some() && self.sent.is_some_and(is_clean)
-    }
-
-    /// Since when the library has owed the answer to this call, or the delivery of this cast.
-    fn owed(&self, faults: &Faults, now: Nanos) -> Option<Nanos> {
-        let is_unread = self.handled.is_none() && self.is_promised_cast(faults, now);
-        self.sent.filter(|_| self.caller.is_some() || is_unread).map(|(_, last)| last)
+    /// Since when the library has owed the answer to this call.
+    fn owed(&self) -> Option<Nanos> {
+        self.sent.filter(|_| self.caller.is_some()).map(|(_, last)| last)
     }
 }
 
 impl Room {
-    /// When a call was first answered.
-    pub(super) fn started(&self) -> Option<Nanos> {
-        self.answers().map(|(_, at)| at).min()
-    }
-
     /// The acknowledged entries, each with the time.
     pub(super) fn answers(&self) -> impl Iterator<Item = (usize, Nanos)> {
         self.writes.iter().flat_map(|it| it.answers.iter().copied())
@@ -106,12 +86,9 @@ impl Room {
         self.close().filter(|it| it.handled.is_some())?.sent.map(|(first, _)| first)
     }
 
-    pub(super) fn may_close(&self, faults: &Faults, now: Nanos) -> bool {
-        let is_over = |it: &Write| {
-            let is_late = it.owed(faults, now).is_none_or(|at| faults.is_overdue(at, now));
-            it.due.is_none() && it.caller.is_none() && is_late
-        };
-        self.close().is_none() && self.writes.iter().all(is_over)
+    pub(super) fn may_close(&self) -> bool {
+        self.close().is_none()
+            && self.writes.iter().all(|it| it.due.is_none() && it.caller.is_none())
     }
 
     /// The last entry of the final state, once the call that ends the room has returned.
@@ -129,7 +106,7 @@ impl Room {
     pub(super) fn check_pending_writes(&self, name: &str, faults: &Faults, found: &mut Findings) {
         let now = found.now;
         for (number, write) in self.writes.iter().enumerate() {
-            let Some(since) = write.owed(faults, now) else { continue };
+            let Some(since) = write.owed() else { continue };
             let excuse = faults.delay_excuse(now);
             found.check_unless(excuse, Invariant::W2, name, now < since + PATIENCE, || {
                 format!("has not served the write {number} of {}: {write:?}", seconds(since))
@@ -145,7 +122,6 @@ impl Room {
         faults: &Faults,
         found: &mut Findings,
     ) {
-        let place = |write: usize| state.iter().position(|it| self.entries[*it].write == write);
         let undone = state.iter().find(|it| self.entries[**it].is_undone);
         found.check(Invariant::W10, name, undone.is_none(), || {
             format!("has kept the entry {undone:?} of a step that failed")
@@ -156,20 +132,6 @@ impl Room {
                 found.check_unless(excuse, Invariant::W10, name, state.contains(&entry), || {
                     let (at, entry) = (seconds(at), (entry, &self.entries[entry]));
                     format!("has lost the write {number}, acknowledged at {at} as {entry:?}")
-                });
-            }
-            if write.accepted.is_none() || self.has_failed(number) {
-                continue;
-            }
-            let excuse = Excuse::CastInFault.when(!write.is_promised_cast(faults, found.now));
-            found.check_unless(excuse, Invariant::W10, name, place(number).is_some(), || {
-                format!("has lost the cast {number}: {write:?}")
-            });
-            let now = found.now;
-            let before = write.follows.filter(|it| self.writes[*it].is_promised_cast(faults, now));
-            if let Some((earlier, own)) = before.and_then(place).zip(place(number)) {
-                found.check_unless(excuse, Invariant::W10, name, earlier < own, || {
-                    format!("has read the cast {number} before the cast {before:?}")
                 });
             }
         }
@@ -200,11 +162,10 @@ impl Room {
 }
 
 impl Model {
-    pub(super) fn write_sent(&mut self, name: &str, number: usize, by: &Life) -> Option<Sort> {
+    pub(super) fn write_sent(&mut self, name: &str, number: usize) -> Option<Sort> {
         let (now, room) = (self.now(), self.rooms.open.get_mut(name)?);
         let write = &mut room.writes[number];
         write.sent = Some((write.sent.map_or(now, |(first, _)| first), now));
-        write.follows = room.last_casts.get(by).copied();
         Some(write.sort)
     }
 
@@ -254,32 +215,6 @@ impl Model {
         };
         self.findings.check_unless(excuse, Invariant::W10, name, is_right, || {
             format!("answers the call {number} of {by} with {answer:?}")
-        });
-    }
-
-    /// A cast waits only 5 s for its task to run, so a fault or a full node may refuse it.
-    pub(super) fn cast_answered(
-        &mut self,
-        name: &str,
-        number: usize,
-        by: &Life,
-        answer: &Result<(), MailError>,
-    ) {
-        let (now, faults) = (self.now(), &self.rooms.faults);
-        let Some(room) = self.rooms.open.get_mut(name) else { return };
-        let write = &mut room.writes[number];
-        write.caller = None;
-        if answer.is_ok() {
-            write.accepted = Some(now);
-            room.last_casts.insert(by.clone(), number);
-        }
-        let sent = write.sent.map_or(now, |(at, _)| at);
-        let excuse = Excuse::NodeCloses
-            .when(self.rooms.leaving.contains(by))
-            .or(Excuse::CastInFault.when(faults.unclean.overlap(sent, now)))
-            .or(Excuse::NodeFull.when(faults.full.overlap(sent, now)));
-        self.findings.check_unless(excuse, Invariant::W10, name, answer.is_ok(), || {
-            format!("refuses the cast {number} of {by} with {answer:?}")
         });
     }
 }

@@ -107,7 +107,7 @@ impl Control {
             Status::Sleeping(at) if note.is_empty() && why::finite(left(*at)).is_none() => {
                 Why::calm(
                     "sleeping",
-                    "sleeps in the store; if it reads messages, its next call or cast wakes it",
+                    "sleeps in the store; if it reads messages, its next call wakes it",
                 )
             }
             Status::Sleeping(at) if note.is_empty() => Why::calm(

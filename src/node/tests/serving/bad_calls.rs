@@ -25,16 +25,11 @@ async fn bad_calls_fail_alone_and_delay_nobody_also_in_a_batch() {
 }
 
 #[test]
-fn a_bad_cast_and_a_bad_call_from_try_receive_use_up_attempts() {
-    for polls in [false, true] {
-        let mut run = Trial::new(|_| Room, polls).start();
-        match polls {
-            true => assert!(run.ask::<_, ()>(Ask::Bad).is_err()),
-            false => run.cast(Ask::Bad).unwrap(),
-        }
-        assert_eq!(run.ask(Ask::Read), Ok([0_u64; 0]));
-        assert!(run.elapsed() >= Duration::from_millis(100));
-    }
+fn a_bad_call_from_try_receive_uses_up_an_attempt() {
+    let mut run = Trial::new(|_| Room, true).start();
+    assert!(run.ask::<_, ()>(Ask::Bad).is_err());
+    assert_eq!(run.ask(Ask::Read), Ok([0_u64; 0]));
+    assert!(run.elapsed() >= Duration::from_millis(100));
 }
 
 #[tokio::test(start_paused = true)]

@@ -76,7 +76,7 @@ async fn the_events_of_a_failed_step_are_rolled_back_and_never_saved() {
     let room = hotel.open(false).await;
     let mut at_once = room.subscribe().await.unwrap();
     let mut saved = room.subscribe().saved_only().await.unwrap();
-    room.cast(Ask::Fail(1)).await.unwrap();
+    spawn_call(&room, Ask::Fail(1));
     assert_eq!(take(&mut at_once, 1).await.0, [1]);
     assert_eq!(next(&mut at_once).await, Some(Update::RolledBack { to: EventPosition::START }));
     write(&room, Ask::Write(2)).await;
@@ -95,7 +95,7 @@ async fn a_subscriber_of_saved_events_is_given_no_position_that_can_be_rolled_ba
         let mut at_once = room.subscribe().await.unwrap();
         write(&room, Ask::Write(1)).await;
         let last_saved = take(&mut at_once, 1).await.1;
-        room.cast(Ask::Fail(2)).await.unwrap();
+        spawn_call(&room, Ask::Fail(2));
         assert_eq!(take(&mut at_once, 1).await.0, [2]);
         let mut saved = room.subscribe().saved_only().await.unwrap();
         let check = |steps| {

@@ -20,11 +20,11 @@ async fn an_idle_room_is_a_row_until_its_next_message<T: crate::task::Job<Args =
     assert!(is_a_row(&hotel).await);
 
     let why = hotel.web.task("room").why().await.unwrap().text;
-    assert!(sleeps || why.contains("its next call or cast wakes it"), "{why}");
+    assert!(sleeps || why.contains("its next call wakes it"), "{why}");
     assert_eq!(write(&room, Ask::Write(2)).await, [1, 2]);
     sleep(IDLE * 4).await;
     assert!(is_a_row(&hotel).await);
-    room.cast(Ask::Write(3)).await.unwrap();
+    write(&room, Ask::Write(3)).await;
     assert_eq!(take(&mut events, 3).await.0, [1, 2, 3]);
 
     sleep(IDLE * 4).await;
@@ -49,12 +49,12 @@ async fn an_idle_run_is_a_row_until_its_next_message() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn no_cast_is_lost_as_the_task_becomes_a_row() {
+async fn no_call_is_lost_as_the_task_becomes_a_row() {
     let hotel = Hotel::new(true).await;
     let room = hotel.open(false).await;
     for number in 0..10 {
         sleep(IDLE - Duration::from_millis(5) + Duration::from_millis(number)).await;
-        room.cast(Ask::Write(number)).await.unwrap();
+        room.call::<_, Vec<u64>>(SOON, Ask::Write(number)).await.unwrap();
     }
     assert_eq!(hotel.read().await, Vec::from_iter(0..10));
 }

@@ -254,6 +254,12 @@ async fn write<T: 'static>(room: &Handle<T>, ask: Ask) -> Vec<u64> {
     room.ask(ask).await.unwrap()
 }
 
+/// Calls the room, and does not wait for the answer.
+fn spawn_call(room: &Handle<Room>, ask: Ask) {
+    let room = room.clone();
+    tokio::spawn(async move { room.call::<_, Vec<u64>>(SOON, ask).await });
+}
+
 async fn next<E: serde::de::DeserializeOwned>(events: &mut Subscription<E>) -> Option<Update<E>> {
     timeout(SOON, events.next()).await.expect("the stream has an item, or ends")
 }

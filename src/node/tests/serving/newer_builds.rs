@@ -1,5 +1,7 @@
 //! Messages that only a newer build can read.
 
+use futures_util::future::join_all;
+
 use super::*;
 
 #[derive(Serialize, Deserialize)]
@@ -51,7 +53,6 @@ fn node(hotel: &Hotel, id: &str, revision: &str) -> NodeBuilder {
 async fn assert_refused(from: &Node, name: &str) {
     let (room, began) = (from.get::<NextRoom>(name), Instant::now());
     let epoch = room.entry().unwrap().epoch;
-    room.cast(true).await.unwrap();
     let refused = room.ask::<_, ()>(true).await;
     assert!(matches!(refused, Err(MailError::Refused { .. })), "{refused:?}");
     room.ask::<_, Vec<u64>>(NextAsk::Read).await.unwrap();
@@ -60,7 +61,7 @@ async fn assert_refused(from: &Node, name: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_variant_moves_its_task_once_and_casts_keep_their_order() {
+async fn a_new_variant_moves_its_task_once_and_each_call_is_handled_once() {
     for (has_store, sleeps, sender) in
         [(false, false, "r2"), (true, false, "web-2"), (false, true, "r2")]
     {
@@ -69,13 +70,13 @@ async fn a_new_variant_moves_its_task_once_and_casts_keep_their_order() {
         let host = ready(node(&hotel, "new", "r2").task(NextRoom)).await;
         let web = ready(node(&hotel, "new-web", sender)).await;
         let room = web.get::<NextRoom>("room");
-        for n in 0..40 {
-            room.cast(if n % 3 == 1 { NextAsk::Added(n) } else { NextAsk::Write(n) })
-                .await
-                .unwrap();
-            sleep(Duration::from_millis(n / 20)).await;
-        }
-        assert_eq!(room.ask(NextAsk::Added(40)).await, Ok(Vec::from_iter(0..=40_u64)));
+        let ask = async |n| {
+            sleep(Duration::from_millis(n / 2)).await;
+            let message = if n % 3 == 1 { NextAsk::Added(n) } else { NextAsk::Write(n) };
+            room.ask::<_, Vec<u64>>(message).await.unwrap();
+        };
+        join_all((0..40).map(ask)).await;
+        assert_eq!(room.ask(NextAsk::Added(40)).await.map(sorted), Ok(Vec::from_iter(0..=40)));
         assert_eq!(room.entry().unwrap().session, *host.session());
         assert_refused(&web, "room").await;
     }
@@ -98,7 +99,7 @@ async fn a_message_is_refused_at_once_without_a_newer_sender_or_host_and_for_a_p
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cast_waits_while_the_only_newer_host_does_not_answer() {
+async fn a_call_waits_while_the_only_newer_host_does_not_answer() {
     let (hotel, plug) = (Hotel::new(false).await, plug::Plug::default());
     hotel.open(false).await;
     let host = node(&hotel, "new", "r2").network(Arc::new(plug.clone()));
@@ -106,7 +107,6 @@ async fn a_cast_waits_while_the_only_newer_host_does_not_answer() {
     let room = ready(node(&hotel, "new-web", "r2")).await.get::<NextRoom>("room");
     sleep(Duration::from_secs(1)).await;
     plug.stall_streams();
-    room.cast(NextAsk::Added(1)).await.unwrap();
-    sleep(Duration::from_secs(2)).await;
-    assert_eq!(room.ask(NextAsk::Read).await, Ok(vec![1_u64]));
+    let answer = room.ask(NextAsk::Added(1)).timeout(Duration::from_secs(60)).await;
+    assert_eq!(answer, Ok(vec![1_u64]));
 }

@@ -31,7 +31,7 @@ async fn a_message_over_the_limit_is_refused_and_logged() {
     let (file, _listening) = log_of_this_thread();
     let hotel = Hotel::new(false).await;
     let room = hotel.open(false).await;
-    let refused = room.cast(Ask::Echo("x".repeat(17 << 20))).await;
+    let refused = room.call::<_, String>(SOON, Ask::Echo("x".repeat(17 << 20))).await;
     assert!(matches!(refused, Err(MailError::Refused { .. })), "{refused:?}");
     let log = std::fs::read_to_string(file.path()).unwrap();
     assert!(log.lines().any(|it| it.contains("WARN") && it.contains("over the limit")), "{log}");
