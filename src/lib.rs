@@ -223,10 +223,7 @@ pub use self::{
         OutputError, RegisterError, RegisterNameError, RunError, SecretTooShort, StartError,
     },
     events::{Cause, CutStep, Events, Gone, Happenings, NodeEvent, StartReason, TaskEvent, Watch},
-    names::{
-        Consent, Held, Message, NameEvent, NameWatch, Names, Process, Registered, Registration,
-        Request,
-    },
+    names::{Consent, Held, Message, Names, Process, Registered, Registration, Request},
     net::{Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork},
     nodes::{
         Executor, Keyring, KindStatus, NodeId, NodeOrder, NodeState, Pace, PeerStatus, RunningTask,

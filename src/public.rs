@@ -60,7 +60,7 @@ pub mod nodes {
 pub mod names {
     pub use crate::node::{Held, Names, Process, Registration};
     pub use crate::post::{Message, Request};
-    pub use crate::registry::{Holders, NameEvent, NameWatch, Registered};
+    pub use crate::registry::{Holders, Registered};
     #[doc(inline)]
     pub use crate::rules::names::Consent;
 }
@@ -182,11 +182,9 @@ pub mod controls {
 /// | [`Names::follow`](crate::names::Names::follow) | the present holders of registered names, and then their changes |
 /// | [`Node::events`](crate::Node::events) | this node's [`NodeEvent`](crate::events::NodeEvent)s |
 /// | [`Node::watch`](crate::Node::watch) | the [`TaskEvent`](crate::events::TaskEvent)s of all tasks under a prefix, wherever they run |
-/// | [`Names::watch`](crate::names::Names::watch) | the [`NameEvent`](crate::names::NameEvent)s of registered names |
 ///
-/// The last three streams buffer [`event_backlog`](crate::NodeBuilder::event_backlog) events. Node
-/// and task events serialize with the variant's name in the field `event`, in snake_case. Name
-/// events do not serialize.
+/// The last two streams buffer [`event_backlog`](crate::NodeBuilder::event_backlog) events. Their
+/// events serialize with the variant's name in the field `event`, in snake_case.
 ///
 /// # Log targets
 ///

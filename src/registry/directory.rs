@@ -2,13 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
 use super::Registered;
 use super::followers::Followers;
-use super::name_watch::Watcher;
 use super::pulse::Pulse;
 use super::selection::Selection;
 use crate::mutex::Mutex;
@@ -19,11 +18,8 @@ use crate::rules::names::{Change, NameIndex};
 #[derive(Debug)]
 pub(crate) struct Directory {
     pub(crate) index: Arc<NameIndex>,
-    /// None once the node has closed, which ends their streams.
-    pub(super) watchers: Mutex<Option<Vec<Watcher>>>,
     pub(super) followers: Followers,
-    /// How often changes were told: the book has those of the next time before anybody is told.
-    pub(super) turns: AtomicU64,
+    is_closed: AtomicBool,
     /// Where those are told that wait for something to happen to one name, and how many they are.
     waiting: Mutex<HashMap<Name, (usize, Arc<Notify>)>>,
     /// What guards that were dropped held: as many as there were guards.
@@ -36,7 +32,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Buffers up to `backlog` changes that a watcher has not read yet.
+    /// Buffers up to `backlog` changes that a follower has not read yet.
     pub(crate) fn new(backlog: usize) -> Self {
         Self::waking(Arc::default(), backlog)
     }
@@ -47,13 +43,11 @@ impl Directory {
     }
 
     fn waking(wake: Arc<Notify>, backlog: usize) -> Self {
-        let watchers = Mutex::new(Some(Vec::new()));
-        let (book, turns, waiting, released, has_abandoned_waits, pulse) = Default::default();
+        let (index, is_closed, waiting, released, has_abandoned_waits, pulse) = Default::default();
         Self {
-            index: book,
-            watchers,
+            index,
             followers: Followers::default(),
-            turns,
+            is_closed,
             waiting,
             released,
             has_abandoned_waits,
@@ -117,18 +111,6 @@ impl Directory {
         }
         drop(waiting);
         self.followers.tell(changes.iter().filter_map(name_of));
-        let turn = self.turns.load(Ordering::SeqCst);
-        if let Some(watchers) =
-            self.watchers.lock().as_mut().filter(|watchers| !watchers.is_empty())
-        {
-            for change in changes {
-                let name = name_of(&change).map(Name::as_str).unwrap_or_default();
-                watchers.retain(|watcher| {
-                    !watcher.selection.contains(name) || watcher.tell(turn, &change)
-                });
-            }
-        }
-        self.turns.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Looks at a name whenever something happens to it, until there is something to say. None: the node has closed.
@@ -152,15 +134,15 @@ impl Directory {
 
     /// Whether the node has closed, or has left the scope.
     pub(crate) fn is_closed(&self) -> bool {
-        self.watchers.lock().is_none()
+        self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Ends all watches and waits, and forgets all names: nobody says any more what becomes of them.
+    /// Ends all streams and waits, and forgets all names: nobody says any more what becomes of them.
     pub(crate) fn close(&self) {
         // First, or a follower would report the forgotten names as free.
         self.followers.close();
         self.index.clear();
-        self.watchers.lock().take();
+        self.is_closed.store(true, Ordering::SeqCst);
         self.waiting.lock().values().for_each(|(_, waiting)| waiting.notify_waiters());
     }
 
@@ -170,7 +152,7 @@ impl Directory {
     }
 }
 
-pub(super) fn name_of(change: &Change) -> Option<&Name> {
+fn name_of(change: &Change) -> Option<&Name> {
     change.after.as_ref().or(change.before.as_ref()).map(|record| &record.name)
 }
 

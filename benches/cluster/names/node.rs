@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::quality::RandomState;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use handover::{Consent, NameEvent, Names, Process, Registration};
+use handover::{Consent, Names, Process, Registration};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -121,12 +121,13 @@ impl Clerk {
             Order::Ask { count, at_once } => return self.ask(count, at_once).await,
             Order::Announce { count } => return self.announce(count).await,
             Order::Observe { count } => {
-                let mut watch = self.names.watch("new/");
+                let mut holders = self.names.follow("new/");
+                holders.snapshot();
                 let mut nanos = Vec::with_capacity(count);
                 while nanos.len() < count
-                    && let Some(event) = watch.next().await
+                    && let Some((_, holder)) = holders.next().await
                 {
-                    if matches!(event, NameEvent::Registered(_)) {
+                    if holder.is_some() {
                         nanos.push(now());
                     }
                 }

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 
 use super::serving::plug::Plug;
 use super::*;
-use crate::names::{Consent, Holders, NameEvent, Names, Registered, Registration};
+use crate::names::{Consent, Holders, Names, Registered, Registration};
 
 /// For each name, its node and its metadata.
 type List = BTreeMap<String, (String, u32)>;
@@ -90,9 +90,9 @@ async fn a_follower_continues_from_its_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_streams_of_a_group_omit_groups_with_longer_names() {
+async fn the_stream_of_a_group_omits_groups_with_longer_names() {
     let names = start("a", None).await.names();
-    let (mut room, mut watch) = (names.follow_group("room"), names.watch_group("room"));
+    let mut room = names.follow_group("room");
     let (mut seen, mut members) = (List::new(), Vec::new());
     // The first round is found by the scan, and the second is reported as changes.
     for _ in 0..2 {
@@ -101,8 +101,6 @@ async fn the_streams_of_a_group_omit_groups_with_longer_names() {
         }
         assert_eq!(read(&mut room, &mut seen).await, 1);
         assert_eq!(seen, list(names.members("room")));
-        let Some(NameEvent::Registered(member)) = watch.next().await else { panic!() };
-        assert_eq!(Some(member.name()), members.last().map(|it| it.name()));
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use super::*;
 use crate::clock::Clock;
 use crate::rules::time::Time;
-use crate::{Held, LockError, NameEvent};
+use crate::{Held, LockError};
 
 /// A clock that jumps ahead, as it does for a process that was stopped.
 #[derive(Debug, Default)]
@@ -86,7 +86,8 @@ async fn a_user_who_reconnects_gets_the_name_and_the_old_process_ends() {
     let (a, b) = pair().await;
     let mut old = a.names().process("user/7", &(), async |(): ()| 0).await.unwrap();
     until("b knows the name", || b.names().lookup("user/7").is_some()).await;
-    let mut watch = b.names().watch("user/");
+    let mut holders = b.names().follow("user/");
+    holders.snapshot();
     for (number, node) in (1..).zip([&b, &b, &a]) {
         let answer = move |(): ()| std::future::ready(number);
         let new = node.names().replacing().process("user/7", &(), answer).await.unwrap();
@@ -95,8 +96,8 @@ async fn a_user_who_reconnects_gets_the_name_and_the_old_process_ends() {
         for caller in [&a, &b] {
             assert_eq!(caller.names().call::<_, i32>("user/7", ()).await.unwrap(), number);
         }
-        let event = watch.next().await.unwrap();
-        assert!(matches!(event, NameEvent::Moved { .. } | NameEvent::Updated(_)), "{event:?}");
+        let (_, holder) = holders.next().await.unwrap();
+        assert_eq!(holder.expect("the name is never free").session(), node.session());
         until("the old process has ended", || old.has_ended()).await;
         old = new;
     }

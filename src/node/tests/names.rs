@@ -7,9 +7,15 @@ use futures_util::{FutureExt, StreamExt};
 
 use super::*;
 use crate::link::Receive;
+use crate::names::Holders;
 use crate::post::{Body, Letter};
 use crate::rules::names::Scope;
-use crate::{Consent, Held, MailError, NameEvent, Names, RegisterNameError, Registered};
+use crate::{Consent, Held, MailError, Names, RegisterNameError, Registered};
+
+/// The holder in the stream's next item.
+async fn next_holder(holders: &mut Holders) -> Option<Registered> {
+    timeout(SOON, holders.next()).await.unwrap().unwrap().1
+}
 
 async fn cluster() -> [Node; 3] {
     let a = start("a", None).await;
@@ -67,14 +73,13 @@ async fn many_names_go_at_once_and_go_with_their_node() {
     let (held_by_b, refused) = b.names().register_all(twice, Consent::Local).await.unwrap();
     assert_eq!((held_by_b.len(), refused.len()), (1, 2), "{refused:?}");
 
-    let mut watch = c.names().watch("user/5");
+    let mut holders = c.names().follow("user/5");
+    assert_eq!(holders.snapshot().len(), 1_111);
     timeout(SOON, a.leave()).await.unwrap().unwrap();
     until("its names are gone", || b.names().count() == 1 && c.names().count() == 1).await;
-    // Whoever watches a part of them need not keep up with all.
+    // A follower of a part of them need not keep up with all.
     for _ in 0..1_111 {
-        let event = timeout(SOON, watch.next()).await.unwrap().unwrap();
-        let left = matches!(&event, NameEvent::HolderGone { why: crate::Gone::Left, .. });
-        assert!(left, "{event:?}");
+        assert!(next_holder(&mut holders).await.is_none());
     }
     assert!(held[0].get().is_none());
 }
@@ -91,18 +96,11 @@ async fn a_node_that_joins_late_knows_all_names_and_a_dead_ones_are_free() {
     timeout(SOON, c.names().ready()).await.unwrap().unwrap();
     assert_eq!(c.names().count(), 3_000);
     assert_eq!(c.names().lookup("t2999").unwrap().meta::<u32>().unwrap(), 2_999);
-    let mut watch = c.names().watch("t7");
+    let mut holders = c.names().follow("t7");
+    assert_eq!(holders.snapshot().len(), 111);
     b.close().await;
     until("the dead hold nothing", || c.names().lookup("t7").is_none()).await;
-    // What is counted may not have been told of yet.
-    let event = loop {
-        match timeout(SOON, watch.next()).await.unwrap().unwrap() {
-            NameEvent::Registered(_) => {}
-            event => break event,
-        }
-    };
-    let gone = matches!(&event, NameEvent::HolderGone { why, .. } if *why != crate::Gone::Left);
-    assert!(gone, "{event:?}");
+    assert!(next_holder(&mut holders).await.is_none());
     // The other one may not know of the death yet.
     let again = loop {
         match c.names().register("t7", &()).await {
@@ -273,29 +271,26 @@ async fn a_group_is_told_and_asked_as_one_and_loses_those_that_go() {
     let failed: Vec<_> = failed.map(|(member, error)| (member.node().as_str(), error)).collect();
     assert!(matches!(failed[..], [("b", MailError::NotFound { .. })]), "{failed:?}");
 
-    let mut watch = a.names().watch_group("room/1");
+    let mut members = a.names().follow_group("room/1");
+    assert_eq!(members.snapshot().len(), 5);
     timeout(SOON, c.leave()).await.unwrap().unwrap();
-    let mut gone = 0;
-    while gone < 2 {
-        let events = timeout(SOON, watch.batch(10)).await.unwrap().unwrap();
-        let all = events.iter().all(|event| matches!(event, NameEvent::HolderGone { .. }));
-        assert!(all && !events.is_empty(), "{events:?}");
-        gone += events.len();
+    for _ in 0..2 {
+        assert!(next_holder(&mut members).await.is_none());
     }
     assert_eq!(b.names().members("room/1").len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_is_watched_and_an_ask_waits_for_slow_members_only_until_its_timeout() {
+async fn a_group_is_followed_and_an_ask_waits_for_slow_members_only_until_its_timeout() {
     let [a, b, c] = cluster().await;
-    let mut watch = a.names().watch_group("room");
+    let mut members = a.names().follow_group("room");
     let member = b.names().join("room", &1).await.unwrap();
-    let mut next = async || timeout(SOON, watch.next()).await.unwrap().unwrap();
-    assert!(matches!(next().await, NameEvent::Registered(it) if it.meta::<u8>().unwrap() == 1));
+    let mut next = async || next_holder(&mut members).await.map(|it| it.meta::<u8>().unwrap());
+    assert_eq!(next().await, Some(1));
     member.update(&2).await.unwrap();
-    assert!(matches!(next().await, NameEvent::Updated(it) if it.meta::<u8>().unwrap() == 2));
+    assert_eq!(next().await, Some(2));
     member.release().await;
-    assert!(matches!(next().await, NameEvent::Released(it) if it.meta::<u8>().unwrap() == 2));
+    assert_eq!(next().await, None);
 
     let quick = std::future::ready::<u32>;
     let _quick = b.names().join_process("room", &(), quick).await.unwrap();
@@ -756,30 +751,26 @@ async fn a_wait_for_a_number_of_nodes_ends_when_they_are_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_node_tells_each_change_of_a_name_once_and_why() {
+async fn every_node_reports_each_change_of_a_name_once() {
     let [a, b, c] = cluster().await;
-    let mut watches = [a.names().watch("t"), c.names().watch("t")];
+    let mut streams = [a.names().follow("t"), c.names().follow("t")];
+    let mut assert_next = async |expected: Option<&str>| {
+        for holders in &mut streams {
+            let show = |it: Registered| format!("{}: {}", it.node(), it.meta::<u32>().unwrap());
+            assert_eq!(next_holder(holders).await.map(show).as_deref(), expected);
+        }
+    };
     let held = a.names().register("t1", &1).await.unwrap();
+    assert_next(Some("a: 1")).await;
     held.update(&2).await.unwrap();
-    // What follows at once would come in its place.
-    timeout(SOON, a.names().visible_to(2)).await.unwrap().unwrap();
+    assert_next(Some("a: 2")).await;
     held.release().await;
+    assert_next(None).await;
     timeout(SOON, a.names().visible_to(2)).await.unwrap().unwrap();
     b.names().register("t1", &3).await.unwrap().forget();
-    timeout(SOON, b.names().visible_to(2)).await.unwrap().unwrap();
+    assert_next(Some("b: 3")).await;
     b.leave().await.unwrap();
-    for watch in &mut watches {
-        let mut next = async || match timeout(SOON, watch.next()).await.unwrap().unwrap() {
-            NameEvent::Registered(it) => format!("{}: {}", it.node(), it.meta::<u32>().unwrap()),
-            NameEvent::Updated(it) => format!("then {}", it.meta::<u32>().unwrap()),
-            NameEvent::Released(it) => format!("{} released it", it.node()),
-            NameEvent::HolderGone { was, why } => format!("{} is gone: {why:?}", was.node()),
-            other => panic!("{other:?}"),
-        };
-        for expected in ["a: 1", "then 2", "a released it", "b: 3", "b is gone: Left"] {
-            assert_eq!(next().await, expected);
-        }
-    }
+    assert_next(None).await;
 }
 
 /// Registers names on both nodes at once, without asking, until both hold one.
@@ -799,37 +790,20 @@ async fn both_hold(a: &Node, b: &Node, prefix: &str) -> [Registration; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_loses_a_name_to_an_earlier_holder_is_told_and_so_is_every_watcher() {
+async fn who_loses_a_name_to_an_earlier_holder_is_told_and_a_follower_gets_the_winner() {
     let [a, b, c] = cluster().await;
-    let mut watch = c.names().watch("");
-    // Whoever hears of the loser only when it has lost tells of no conflict.
-    for attempt in 0..20 {
-        let [one, other] = both_hold(&a, &b, &format!("t{attempt}/")).await;
-        let (kept, lost, to) = tokio::select! {
-            to = one.lost() => (other, one, to),
-            to = other.lost() => (one, other, to),
-            () = sleep(SOON) => panic!("neither has lost it"),
-        };
-        let one_of = kept.name();
-        let winner = kept.get().unwrap().session().clone();
-        assert_eq!(to.unwrap().session(), &winner);
-        assert!(lost.get().is_none());
-        let told = async {
-            loop {
-                if let Some(NameEvent::Conflict { kept, lost }) = watch.next().await
-                    // Of the one before it may be told only now.
-                    && kept.name() == one_of
-                {
-                    return (kept.session().clone(), lost.session().clone());
-                }
-            }
-        };
-        if let Ok((told, loser)) = timeout(Duration::from_secs(1), told).await {
-            assert!(told == winner && loser != winner);
-            return;
-        }
-    }
-    panic!("a third node was never told");
+    let [one, other] = both_hold(&a, &b, "t").await;
+    let (kept, lost, to) = tokio::select! {
+        to = one.lost() => (other, one, to),
+        to = other.lost() => (one, other, to),
+        () = sleep(SOON) => panic!("neither has lost it"),
+    };
+    let winner = kept.get().unwrap().session().clone();
+    assert_eq!(to.unwrap().session(), &winner);
+    assert!(lost.get().is_none());
+    let mut holders = c.names().follow(kept.name().as_str());
+    let is_kept = |it: Registered| it.name() == kept.name() && *it.session() == winner;
+    while !next_holder(&mut holders).await.is_some_and(is_kept) {}
 }
 
 #[tokio::test(start_paused = true)]

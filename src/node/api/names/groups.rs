@@ -19,7 +19,7 @@ use crate::codec;
 use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
 use crate::post::timings::PUBLISH_SILENCE_TIMEOUT;
 use crate::post::{Body, Loss, MAX_BODY, Message};
-use crate::registry::{NameWatch, Registered, Selection};
+use crate::registry::{Registered, Selection};
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Consent, MEMBER_SEPARATOR};
 
@@ -81,12 +81,6 @@ impl Names {
         let mut members = self.members(group);
         members.retain(|member| member.session() == self.me());
         members
-    }
-
-    /// Streams future joins and departures of the group's members, with their reasons, as
-    /// [`Names::watch`] does. To keep a list of the members, use [`Names::follow_group`] instead.
-    pub fn watch_group(&self, group: &str) -> NameWatch {
-        NameWatch::new(self.directory().clone(), Selection::group(group))
     }
 
     /// Returns the sorted names of all groups that have a member.

@@ -22,7 +22,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::names::{Granted, NotGranted, Wish};
 use crate::post::Office;
-use crate::registry::{Directory, NameWatch, Registered, Selection};
+use crate::registry::{Directory, Registered};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
 use crate::rules::limits::Copied;
@@ -343,22 +343,6 @@ impl Names {
     /// Returns the number of registered names, including members of groups ([`Names::join`]).
     pub fn count(&self) -> usize {
         self.directory().index.held_count()
-    }
-
-    /// Streams future changes of the names that start with `prefix`. The stream ends when the node
-    /// closes. To keep a list of the holders, use [`Names::follow`] instead.
-    ///
-    /// Each change of a name is reported once, in order. Changes on another node can be coalesced
-    /// if they happen in quick succession or while that node is disconnected. The stream then
-    /// reports only the last change, and may omit a name that was held only briefly.
-    ///
-    /// A reader that falls behind by more than
-    /// [`NodeBuilder::event_backlog`](crate::NodeBuilder::event_backlog) events receives
-    /// [`NameEvent::Lagged`](crate::NameEvent::Lagged) with a snapshot of the current names. Every
-    /// change is compared with the prefix of every watch, so share one watch rather than creating
-    /// thousands.
-    pub fn watch(&self, prefix: impl Into<String>) -> NameWatch {
-        NameWatch::new(self.directory().clone(), Selection::prefix(prefix))
     }
 
     /// Waits until `peers` other nodes know all the names that this node currently holds. The wait
