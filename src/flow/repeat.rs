@@ -133,21 +133,6 @@ impl<V: Storable> Repeat<'_, V> {
             }
         }
     }
-
-    /// Begins the next round, and returns its context and the loop's value. The first call after a
-    /// resumption returns the round in which the flow was. Not cancel-safe.
-    ///
-    /// [`Repeat::run`] has the same state and keys, so a deploy can switch while flows are running.
-    #[deprecated = "use `run`: with `round`, a `for` loop or a counter starts again after a deploy"]
-    pub async fn round(&mut self) -> (&mut FlowCx, &mut V) {
-        self.rounds.begin(&mut self.value).await;
-        (&mut self.rounds.inner, &mut self.value)
-    }
-
-    /// Returns the loop's value, after you have left a loop around [`Repeat::round`].
-    pub fn into_value(self) -> V {
-        self.value
-    }
 }
 
 impl Rounds {

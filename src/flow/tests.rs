@@ -1,7 +1,7 @@
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
 #![allow(clippy::unwrap_used)]
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use proptest::prelude::*;
@@ -92,10 +92,11 @@ fn handover_repeats_no_step_and_a_crash_at_most_one() {
 #[test]
 fn key_and_state_keep_their_format() {
     let mut run = trial(flow!(|f, world| {
-        let mut pages = f.repeat("a/b", 7);
-        let (f, _) = pages.round().await;
-        f.step("copy", |s| world.append(s.key())).await?;
-        f.signal("wait", ADD).within(DAY).await
+        let pages = f.repeat("a/b", 7).run(async |mut f, _| {
+            f.step("copy", |s| world.append(s.key())).await?;
+            f.signal("wait", ADD).within(DAY).await.map(Break)
+        });
+        pages.await
     }))
     .start();
     run.run_to("a%2Fb#1/wait");
@@ -107,15 +108,13 @@ fn key_and_state_keep_their_format() {
 fn signals_are_read_once_and_in_order_whether_early_or_late() {
     let trial = trial(flow!(|f, world| {
         f.sleep("busy", DAY).await?;
-        let mut turns = f.repeat("turns", 0);
-        loop {
-            let (f, digits) = turns.round().await;
+        let turns = f.repeat("turns", 0).run(async |mut f, digits: u64| {
             let next = f.signal("next", ADD.map(Some).or(STOP.map(|()| None))).await?;
-            let Some(digit) = next else { break };
+            let Some(digit) = next else { return Ok(Break(digits)) };
             f.step("book", |s| world.keyed(s.key(), digit)).await?;
-            *digits = *digits * 10 + digit;
-        }
-        let digits = turns.into_value();
+            Ok(Continue(digits * 10 + digit))
+        });
+        let digits = turns.await?;
         Ok(digits * 10 + f.signal("left over", ADD).within(Duration::ZERO).await?)
     }));
     let trial =
@@ -138,10 +137,10 @@ fn missed_deadline_stays_missed_although_the_signal_comes_later() {
 #[test]
 fn state_has_the_same_size_after_many_rounds() {
     let mut run = trial(flow!(|f, _| {
-        let mut pages = f.repeat("pages", ());
-        loop {
-            pages.round().await.0.step("copy", async |_| Ok(())).cheap().await?;
-        }
+        let pages = f
+            .repeat("pages", ())
+            .run(async |mut f, ()| f.step("copy", async |_| Ok(())).cheap().await.map(Continue));
+        pages.await
     }))
     .start();
     run.run_to("pages#1000/copy");
@@ -155,17 +154,20 @@ fn state_has_the_same_size_after_many_rounds() {
 #[ignore = "slow"]
 fn nested_loops_and_rounds_without_steps_survive() {
     let trial = trial(flow!(|f, world| {
-        let mut rows = f.repeat("rows", 0);
-        while let (f, row @ ..2) = rows.round().await {
-            let mut cells = f.repeat("cells", 0);
-            while let (f, cell @ ..3) = cells.round().await {
-                if *cell != 1 {
-                    f.step("cell", |s| world.keyed(s.key(), *row * 10 + *cell)).cheap().await?;
-                }
-                *cell += 1;
+        let rows = f.repeat("rows", 0).run(async |mut f, row: u64| {
+            if row == 2 {
+                return Ok(Break(()));
             }
-            *row += 1;
-        }
+            let cells = f.repeat("cells", 0).run(async |mut f, cell: u64| {
+                if cell == 0 || cell == 2 {
+                    f.step("cell", |s| world.keyed(s.key(), row * 10 + cell)).cheap().await?;
+                }
+                Ok(if cell < 3 { Continue(cell + 1) } else { Break(()) })
+            });
+            cells.await?;
+            Ok(Continue(row + 1))
+        });
+        rows.await?;
         acts(f, world, &["end"]).await
     }));
     assert_eq!(trial.assert_survives().undisturbed.effects, ["0", "2", "10", "12", "end"]);
@@ -419,12 +421,12 @@ fn renamed_field_of_a_cursor_parks_the_flow() {
     struct New {
         last: u64,
     }
-    let old =
-        trial(flow!(
-            |f, w| acts(f.repeat("pages", Old { after: 5 }).round().await.0, w, &["a"]).await
-        ));
-    let new =
-        flow!(|f, w| acts(f.repeat("pages", New::default()).round().await.0, w, &["a"]).await);
+    async fn one_round(f: &mut FlowCx, world: &Effects, value: impl Storable) -> Result<u64> {
+        let body = async |mut f: FlowCx, _| acts(&mut f, world, &["a"]).await.map(Break);
+        f.repeat("pages", value).run(body).await
+    }
+    let old = trial(flow!(|f, w| one_round(f, w, Old { after: 5 }).await));
+    let new = flow!(|f, w| one_round(f, w, New::default()).await);
     let failure = old.then_deploy(new).check().unwrap_err();
     assert!(failure.problem.contains("would drop `after`"), "{failure}");
 }
@@ -459,11 +461,12 @@ fn trial_finds_effects_and_counters_outside_the_flows_state() {
         acts(f, world, &["a"]).await
     }));
     let counter = trial(flow!(|f, world| {
-        let mut pages = f.repeat("pages", ());
-        for _ in 0..3 {
-            act(pages.round().await.0, world, "copy").await?;
-        }
-        Ok(0)
+        let count = AtomicU64::new(0);
+        let pages = f.repeat("pages", ()).run(async |mut f, ()| {
+            act(&mut f, world, "copy").await?;
+            Ok(if count.fetch_add(1, Ordering::Relaxed) < 2 { Continue(()) } else { Break(0) })
+        });
+        pages.await
     }));
     for trial in [effect, counter] {
         assert_eq!(trial.check().unwrap_err().case.unwrap().1, Fault::Handover);

@@ -1,7 +1,6 @@
 //! Flows and signals on one node with default settings, beside DBOS on the same server.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
+use std::ops::ControlFlow::Continue;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -57,16 +56,16 @@ impl Flow for Listener {
     type Output = ();
 
     async fn run(&self, f: &mut FlowCx, &(busy, seconds): &(u64, u64)) -> handover::Result<()> {
-        let (mut rounds, deadline) = (f.repeat("rounds", 0), Duration::from_secs(seconds));
-        loop {
-            let (f, round) = rounds.round().await;
-            if *round < busy {
+        let deadline = Duration::from_secs(seconds);
+        let rounds = f.repeat("rounds", 0).run(async |mut f, round: u64| {
+            if round < busy {
                 f.step("work", async |_| Ok(())).cheap().await?;
             } else if f.signal("ping", PING).within(deadline).or_none().await?.is_some() {
                 f.step("report", async |_| Ok(self.0.send(Instant::now())?)).await?;
             }
-            *round += 1;
-        }
+            Ok(Continue(round + 1))
+        });
+        rounds.await
     }
 }
 

@@ -1,7 +1,6 @@
 //! Three node processes. The first has all tasks and gets a signal.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
+use std::ops::ControlFlow::Continue;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -60,11 +59,10 @@ impl Flow for EndlessFlow {
     type Output = ();
 
     async fn run(&self, f: &mut FlowCx, ms: &u64) -> handover::Result<()> {
-        let mut rounds = f.repeat("rounds", (0, 0));
-        loop {
-            let (f, last) = rounds.round().await;
-            *last = f.step("work", |_| work(*ms, *last)).await?;
-        }
+        let rounds = f.repeat("rounds", (0, 0)).run(async |mut f, last| {
+            f.step("work", |_| work(*ms, last)).await.map(Continue)
+        });
+        rounds.await
     }
 }
 

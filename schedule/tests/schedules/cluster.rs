@@ -1,7 +1,6 @@
 //! A schedule of every second, on real nodes.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -274,20 +273,18 @@ impl Flow for Customer {
 
     async fn run(&self, f: &mut FlowCx, cron: &String) -> Result<Vec<i64>> {
         let times = Times::new(cron, "Asia/Tokyo", Missed::Once).fatal()?;
-        let mut rounds = f.repeat("rounds", (None, Vec::new()));
-        loop {
-            let (f, (last, seconds)) = rounds.round().await;
-            let second = times.sleep(f, "due", last).await?.timestamp().as_second();
-            let work = f.step("work", |s| async move {
-                assert!(Timestamp::try_from(s.now())?.as_second() >= second);
-                Ok(self.0.0.fetch_add(1500, Ordering::Relaxed))
+        let rounds =
+            f.repeat("rounds", (None, Vec::new())).run(async |mut f, (mut last, mut seconds)| {
+                let second = times.sleep(&mut f, "due", &mut last).await?.timestamp().as_second();
+                let work = f.step("work", |s| async move {
+                    assert!(Timestamp::try_from(s.now())?.as_second() >= second);
+                    Ok(self.0.0.fetch_add(1500, Ordering::Relaxed))
+                });
+                work.await?;
+                seconds.push(second);
+                Ok(if seconds.len() == 3 { Break(seconds) } else { Continue((last, seconds)) })
             });
-            work.await?;
-            seconds.push(second);
-            if seconds.len() == 3 {
-                return Ok(seconds.clone());
-            }
-        }
+        rounds.await
     }
 }
 

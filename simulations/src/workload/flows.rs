@@ -1,9 +1,8 @@
 //! Flows and signals. Each account is a flow that books deposits, which the client sends as keyed
 //! signals, each twice. Its steps take no time, so the model need not count their slots.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,21 +84,18 @@ impl Flow for Book {
     type Output = ();
 
     async fn run(&self, f: &mut FlowCx, deposits: &usize) -> Result<()> {
-        let mut rounds = f.repeat("rounds", (0, Vec::new()));
-        loop {
-            let (f, (round, booked)) = rounds.round().await;
-            *round += 1;
+        let rounds = f.repeat("rounds", (0, Vec::new())).run(async |mut f, (last, mut booked)| {
+            let round = last + 1;
             let Some(deposit) = f.signal("deposit", DEPOSIT).within(IDLE).or_none().await? else {
-                continue;
+                return Ok(Continue((round, booked)));
             };
-            f.step("hold", |s| self.report(s, (*round, 0), booked)).await?;
+            f.step("hold", |s| self.report(s, (round, 0), &booked)).await?;
             f.sleep("clearing", CLEARING).await?;
             booked.push(deposit);
-            f.step("book", |s| self.report(s, (*round, 1), booked)).await?;
-            if booked.len() == *deposits {
-                return Ok(());
-            }
-        }
+            f.step("book", |s| self.report(s, (round, 1), &booked)).await?;
+            Ok(if booked.len() == *deposits { Break(()) } else { Continue((round, booked)) })
+        });
+        rounds.await
     }
 }
 

@@ -39,8 +39,8 @@ pub(in crate::flow) enum Misfit {
     Repeated(String),
     #[error(
         "the flow has left its loop \"{0}\", but now begins another round of it. Either the code has \
-         changed, or the loop depends on more than its value, as `for` around `round` does: use \
-         `Repeat::run`. `resume` runs the further rounds"
+         changed, or the loop depends on more than its value: keep each counter in the value. \
+         `resume` runs the further rounds"
     )]
     LoopHasEnded(String),
     #[error(

@@ -1,7 +1,6 @@
 //! Loops whose body is a closure, and the mistakes that a loop can have.
 
 use std::collections::{BTreeSet, HashSet};
-use std::ops::ControlFlow::{Break, Continue};
 
 use super::*;
 
@@ -17,24 +16,6 @@ const THREE_DAYS: Build = flow!(|f, world| {
 #[test]
 fn loop_survives_every_fault() {
     assert_eq!(trial(THREE_DAYS).assert_survives().undisturbed.effects, ["0", "1", "2"]);
-}
-
-#[test]
-fn running_flow_switches_between_round_and_run() {
-    let with_round: Build = flow!(|f, world| {
-        let mut days = f.repeat("days", 0);
-        loop {
-            let (f, day) = days.round().await;
-            act(f, world, &day.to_string()).await?;
-            f.sleep("rest", DAY).await?;
-            if *day == 2 {
-                return Ok(*day);
-            }
-            *day += 1;
-        }
-    });
-    trial(with_round).then_deploy(THREE_DAYS).assert_survives();
-    trial(THREE_DAYS).then_deploy(with_round).assert_survives();
 }
 
 /// Visits 16 ids, in the order in which `choose` takes them from a set.

@@ -33,15 +33,11 @@ fn step_is_found_by_its_old_name_its_new_name_or_its_name_in_the_present_round()
     let mut run = failed(flow!(|f, world| {
         note(f, world, "a/b").await?;
         note(f, world, "new").was("old").at_most_once().await?;
-        let mut pages = f.repeat("pages", 0);
-        loop {
-            let (f, page) = pages.round().await;
+        let pages = f.repeat("pages", 0).run(async |mut f, page: u64| {
             f.step("copy", |_| world.append(format!("copy {page}"))).await?;
-            *page += 1;
-            if *page == 2 {
-                return broken();
-            }
-        }
+            if page == 1 { broken() } else { Ok(Continue(page + 1)) }
+        });
+        pages.await
     }));
     for step in ["copy", "pages#2/copy"] {
         assert_eq!(repeated(&mut run, step), ["copy 1"]);

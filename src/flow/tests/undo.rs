@@ -88,19 +88,25 @@ fn error_between_steps_is_final_only_after_the_last_attempt() {
 fn earlier_rounds_of_nested_loops_are_undone() {
     let trial = trial(flow!(|f, world| {
         book(f, world, "first").await?;
-        let mut rows = f.repeat("rows", 0);
-        while let (f, row @ ..2) = rows.round().await {
-            let mut cells = f.repeat("cells", 0);
-            while let (f, cell @ ..3) = cells.round().await {
-                let id = f.step("id", async |_| Ok(*row * 10 + *cell)).await?;
-                if *cell != 1 {
+        let rows = f.repeat("rows", 0).run(async |mut f, row: u64| {
+            if row == 2 {
+                return Ok(Break(()));
+            }
+            let cells = f.repeat("cells", 0).run(async |mut f, cell: u64| {
+                if cell == 3 {
+                    return Ok(Break(()));
+                }
+                let id = f.step("id", async |_| Ok(row * 10 + cell)).await?;
+                if cell != 1 {
                     let step = f.step("cell", |s| world.keyed(s.key(), id));
                     step.undo(|s, _| release(s, world, id)).await?;
                 }
-                *cell += 1;
-            }
-            *row += 1;
-        }
+                Ok(Continue(cell + 1))
+            });
+            cells.await?;
+            Ok(Continue(row + 1))
+        });
+        rows.await?;
         book(f, world, "last").await?;
         give_up()
     }));
@@ -223,9 +229,7 @@ fn build_without_the_undo_parks_the_flow_and_resume_skips_nothing() {
 #[test]
 fn loop_that_collects_ids_grows_with_its_rounds_and_undoes_each_with_its_value() {
     let mut run = trial(flow!(|f, world| {
-        let mut rounds = f.repeat("rows", Vec::new());
-        loop {
-            let (f, ids) = rounds.round().await;
+        let rounds = f.repeat("rows", Vec::new()).run(async |mut f, mut ids: Vec<String>| {
             let count = ids.len();
             if count == 120 {
                 return f.sleep("rest", DAY).await.and(give_up());
@@ -239,7 +243,9 @@ fn loop_that_collects_ids_grows_with_its_rounds_and_undoes_each_with_its_value()
             }
             let hash = |part: usize| xxhash_rust::xxh3::xxh3_128(&(count * 8 + part).to_le_bytes());
             ids.push(String::from_iter((0..8).map(|part| format!("{:032x}", hash(part)))));
-        }
+            Ok(Continue(ids))
+        });
+        rounds.await
     }))
     .start();
     let [half, whole] = ["rows#61/hold", "rows#121/rest"].map(|step| {

@@ -1,7 +1,6 @@
 //! Signals at the end of a run: with a ledger, with the nodes' queue, and with neither.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
@@ -65,15 +64,12 @@ impl Flow for Digest {
             self.note(key, &[first]);
             return Ok(());
         }
-        let mut rounds = f.repeat("events", vec![first]);
-        loop {
-            let (f, events) = rounds.round().await;
-            match f.signal("next", EVENT).within(SECOND).or_none().await? {
-                Some(event) => events.push(event),
-                None => break,
-            }
-        }
-        let events = rounds.into_value();
+        let rounds = f.repeat("events", vec![first]).run(async |mut f, mut events| {
+            let next = f.signal("next", EVENT).within(SECOND).or_none().await?;
+            events.extend(next);
+            Ok(if next.is_some() { Continue(events) } else { Break(events) })
+        });
+        let events = rounds.await?;
         let mail = f.step("mail", async |_| {
             sleep(4 * SECOND).await;
             self.note(key.clone(), &events);

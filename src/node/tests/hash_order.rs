@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 
 use super::logging::log_of_this_thread;
 use super::stopping::cluster;
@@ -184,7 +185,7 @@ enum Mistake {
     NumberedSteps,
     NumberedItems,
     Cursor,
-    ForAroundRound,
+    CounterOutsideValue,
     NameTwice,
 }
 
@@ -195,7 +196,6 @@ impl Flow for Careless {
     type Args = Mistake;
     type Output = ();
 
-    #[allow(deprecated, reason = "`Repeat::round` allows one of the mistakes")]
     async fn run(&self, f: &mut FlowCx, mistake: &Mistake) -> Result<()> {
         let ids = f.step("load", async |_| Ok(HashSet::<u64>::from_iter(50..50 + MEMBERS))).await?;
         let (ids, paid) = (Vec::from_iter(ids), &self.0);
@@ -217,11 +217,14 @@ impl Flow for Careless {
                 });
                 rounds.await?;
             }
-            Mistake::ForAroundRound => {
-                let mut rounds = f.repeat("pay", ());
-                for id in 0..6 {
-                    rounds.round().await.0.step("one", |_| paid.pay(id)).await?;
-                }
+            Mistake::CounterOutsideValue => {
+                let next = AtomicU64::new(0);
+                let rounds = f.repeat("pay", ()).run(async |mut f, ()| {
+                    let id = next.fetch_add(1, Ordering::Relaxed);
+                    f.step("one", |_| paid.pay(id)).await?;
+                    Ok(if id < 5 { Continue(()) } else { Break(()) })
+                });
+                rounds.await?;
                 f.step("last", |_| paid.pay_unreliably(6)).await?;
             }
             Mistake::NameTwice => {
@@ -270,7 +273,7 @@ async fn parked(node: &Node, mistake: Mistake) -> Handle<Careless> {
 async fn loop_that_has_ended_does_not_run_again_after_a_failed_attempt() {
     let paid = Paid::default();
     let nodes = paid.cluster("neither").await;
-    parked(&nodes[0], Mistake::ForAroundRound).await;
+    parked(&nodes[0], Mistake::CounterOutsideValue).await;
     assert_eq!(paid.ids(), [0, 1, 2, 3, 4, 5]);
     let why = nodes[0].task("p").why().await.unwrap().text;
     assert!(why.contains("has left its loop \"pay\""), "{why}");

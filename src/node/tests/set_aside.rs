@@ -1,7 +1,6 @@
 //! A failed run that a forwarded signal replaces: with a ledger, with the nodes' queue, and with neither.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;
 
 use super::inspecting::until_reason;
@@ -77,16 +76,15 @@ impl Flow for Digest {
             };
             f.step("reserve", async |_| Ok(())).undo(undo).await?;
         }
-        let mut rounds = f.repeat("mails", Some(first));
-        loop {
-            let (f, event) = rounds.round().await;
-            match (*event, plan) {
+        let rounds = f.repeat("mails", Some(first)).run(async |mut f, event| {
+            match (event, plan) {
                 (Some(event), Plan::Child) => f.child::<Mail>("mail", event).await?,
-                (Some(event), _) => self.0.run(f, &event).await?,
-                (None, _) => return Ok(()),
+                (Some(event), _) => self.0.run(&mut f, &event).await?,
+                (None, _) => return Ok(Break(())),
             }
-            *event = f.signal("next", EVENT).within(5 * SECOND).or_none().await?;
-        }
+            f.signal("next", EVENT).within(5 * SECOND).or_none().await.map(Continue)
+        });
+        rounds.await
     }
 }
 

@@ -1,6 +1,6 @@
 //! Signals and flows in a cluster, with and without a store.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+use std::ops::ControlFlow::{Break, Continue};
 
 use super::inspecting::until_reason;
 use super::*;
@@ -26,9 +26,7 @@ impl Flow for Collect {
 
     async fn run(&self, f: &mut FlowCx, count: &usize) -> Result<Vec<String>> {
         f.step(if self.is_renamed { "begin" } else { "open" }, async |_| Ok(())).await?;
-        let mut turns = f.repeat("turns", Vec::new());
-        loop {
-            let (f, words) = turns.round().await;
+        let turns = f.repeat("turns", Vec::new()).run(async |mut f, mut words: Vec<String>| {
             let word = f.signal("next", WORD).await?;
             let digest = f.step("digest", async |_| {
                 match word.as_str() {
@@ -39,10 +37,9 @@ impl Flow for Collect {
                 Ok(word.chars().take(8).collect())
             });
             words.push(digest.await?);
-            if words.len() == *count {
-                return Ok(turns.into_value());
-            }
-        }
+            Ok(if words.len() == *count { Break(words) } else { Continue(words) })
+        });
+        turns.await
     }
 }
 

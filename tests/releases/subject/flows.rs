@@ -1,6 +1,6 @@
 //! The subject's flows.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
+use std::ops::ControlFlow::{Break, Continue};
 
 use handover::flow::StepCx;
 use handover::prelude::*;
@@ -25,16 +25,16 @@ impl Flow for Booking {
         })
         .await?;
         f.step("charge", |s| book(s, 2)).undo(|s, _| undo(s, 2)).await?;
-        let mut rounds = f.repeat("notes", Vec::new());
-        loop {
-            let (f, signals) = rounds.round().await;
+        let rounds = f.repeat("notes", Vec::new()).run(async |mut f, mut signals| {
             let value = f.signal("note", NOTE).await?;
             f.step("read", |s| read(s, value)).await?;
             if value == FINISH {
-                return Ok(signals.clone());
+                return Ok(Break(signals));
             }
             signals.push(value);
-        }
+            Ok(Continue(signals))
+        });
+        rounds.await
     }
 }
 
@@ -69,13 +69,12 @@ impl Flow for Digest {
 
     async fn run(&self, f: &mut FlowCx, (): &()) -> Result<()> {
         let first = f.signal("first", NOTE).await?;
-        let mut rounds = f.repeat("more", vec![first]);
-        loop {
-            let (f, values) = rounds.round().await;
-            let Some(value) = f.signal("next", NOTE).within(QUIET).or_none().await? else { break };
-            values.push(value);
-        }
-        let values = rounds.into_value();
+        let rounds = f.repeat("more", vec![first]).run(async |mut f, mut values| {
+            let next = f.signal("next", NOTE).within(QUIET).or_none().await?;
+            values.extend(next);
+            Ok(if next.is_some() { Continue(values) } else { Break(values) })
+        });
+        let values = rounds.await?;
         f.step("mail", |s| mail(s, values)).await
     }
 }

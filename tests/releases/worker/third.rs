@@ -1,7 +1,6 @@
 //! A worker's flows, signals and controls. These came with 5d8bce0.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -41,16 +40,13 @@ impl Flow for ScriptedFlow {
                 results.extend(f.all("all", 1, [1, 2], |s, item| self.work(s, item == 2)).await?);
             }
             WaitsIn::Repeat => {
-                let mut rounds = f.repeat("repeat", Vec::new());
-                loop {
-                    let (f, done) = rounds.round().await;
+                // The recorded states of this loop were written with `Repeat::round`.
+                let rounds = f.repeat("repeat", Vec::new()).run(async |mut f, mut done| {
                     let is_last = !done.is_empty();
                     done.push(f.step("step", |s| self.work(s, is_last)).await?);
-                    if is_last {
-                        break;
-                    }
-                }
-                results.extend(rounds.into_value());
+                    Ok(if is_last { Break(done) } else { Continue(done) })
+                });
+                results.extend(rounds.await?);
             }
             WaitsIn::Children => {
                 let scripts = [Script::Quick, Script::Gated];

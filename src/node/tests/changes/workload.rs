@@ -1,8 +1,7 @@
 //! Runs in every stage, and the check that each of them continues.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;
 
 use futures_util::future::join_all;
@@ -107,20 +106,15 @@ impl Flow for Order {
         match stage {
             Stage::Finished | Stage::Held | Stage::Delayed => {}
             Stage::Running => {
-                let mut pages = f.repeat("pages", 0u32);
-                loop {
-                    let (f, page) = pages.round().await;
-                    let number = *page;
+                let pages = f.repeat("pages", 0u32).run(async |mut f, number| {
                     let read = |s| async move {
                         effects.make(format!("page {number}"), s).await?;
                         sleep(2 * SECOND).await;
                         Ok(effects.may_end.load(Ordering::Relaxed))
                     };
-                    if f.step("page", read).await? {
-                        break;
-                    }
-                    *page += 1;
-                }
+                    Ok(if f.step("page", read).await? { Break(()) } else { Continue(number + 1) })
+                });
+                pages.await?;
             }
             Stage::Waiting | Stage::Paused | Stage::Cancelled => {
                 output += f.signal("go", GO).await?;
