@@ -156,8 +156,6 @@ pub(crate) struct Shared {
     pub(crate) yielded: AtomicU32,
     /// The task has forced a checkpoint on this node.
     pub(super) has_forced: std::sync::atomic::AtomicBool,
-    /// The task has called [`Cx::idempotency_key`], so each of its steps must count.
-    pub(super) uses_step_number: std::sync::atomic::AtomicBool,
     /// See [`Shared::is_undoing`].
     pub(super) undoes: std::sync::atomic::AtomicBool,
     /// No further step begins here, because a stop waits for a protected step or keeps one from beginning.
@@ -360,10 +358,6 @@ impl Cx {
     /// between attempts. Save the list in the state, call [`Cx::checkpoint_now`], and send the
     /// request in the next step.
     ///
-    /// The older method `idempotency_key` still works, but its keys depend on the step's number,
-    /// which is not stable. The two methods never return the same key. So when you switch, keep the
-    /// older method for any effect that a running task may already have tried.
-    ///
     /// ```
     /// # use handover::{Cx, Result, Step};
     /// # async fn charge(_key: &str, _cents: u64) -> Result<()> { Ok(()) }
@@ -375,9 +369,15 @@ impl Cx {
     /// }
     /// ```
     pub fn effect_key(&self, effect: &str, instance: impl fmt::Display) -> String {
-        // No step has this number, so no key of `idempotency_key` equals one of these.
+        // This is a stored format: providers and databases hold the keys of tasks in flight.
         let step = if planted(Bug::KeyFromStep) { self.turn.seq } else { u64::MAX };
-        self.key(step, &format!("{effect}/{instance}"))
+        let mut hash = Sha256::new();
+        hash.update((self.name().len() as u64).to_be_bytes());
+        hash.update(self.name());
+        hash.update(self.run().uuid);
+        hash.update(step.to_be_bytes());
+        hash.update(format!("{effect}/{instance}"));
+        hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Returns the fencing token of the lease under which this step runs. Send the token with each
@@ -412,43 +412,6 @@ impl Cx {
     /// This method returns at once. It has no effect if the step fails.
     pub fn checkpoint_now(&mut self) {
         self.force = true;
-    }
-
-    /// Returns a key of 32 hexadecimal digits that depends on this run, the step number and
-    /// `label`. Use [`Cx::effect_key`] in new code, because the step number is not stable.
-    ///
-    /// The step number counts the steps of the run that returned [`Step::More`](crate::Step::More)
-    /// or [`Step::Wait`](crate::Step::Wait). In a [`Run`](crate::Run), it counts the checkpoints.
-    /// The key changes exactly when the step number, the run or the label changes. So the same
-    /// effect gets a new key in these cases:
-    ///
-    /// - A step tries the effect and returns `Wait` or `More`, and the next step tries again.
-    ///   Return an error instead, such as [`Error::retry_after`].
-    /// - The task resumes from an earlier state, and reaches the effect in more or fewer steps than
-    ///   before, as a polling task does. That can happen after a crash or a network partition. With
-    ///   [lazy encoding](crate::Task::lazy_encoding), it can also happen after an error or an
-    ///   interrupted step.
-    ///   Calling [`Cx::checkpoint_now`] in the step before the effect prevents it after an error or
-    ///   a crash.
-    /// - [`Task::reconcile`](crate::Task::reconcile) merges two states, which counts as a step.
-    ///
-    /// A step that is repeated from the state right before it keeps its key, on any node.
-    #[cfg_attr(not(api_check), doc(hidden))]
-    pub fn idempotency_key(&self, label: &str) -> String {
-        self.shared.uses_step_number.store(true, std::sync::atomic::Ordering::Relaxed);
-        self.key(self.turn.seq, label)
-    }
-
-    /// This is a stored format: providers and databases hold the keys of tasks in flight.
-    fn key(&self, step: u64, label: &str) -> String {
-        let spec = &self.shared.spec;
-        let mut hash = Sha256::new();
-        hash.update((self.name().len() as u64).to_be_bytes());
-        hash.update(self.name());
-        hash.update(spec.run.uuid);
-        hash.update(step.to_be_bytes());
-        hash.update(label);
-        hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 

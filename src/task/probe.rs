@@ -150,7 +150,6 @@ impl Prober {
             controls: watch::channel(Arc::default()).1,
             yielded: 0.into(),
             has_forced: false.into(),
-            uses_step_number: false.into(),
             undoes: false.into(),
             winds_down: false.into(),
             actor: Default::default(),

@@ -227,7 +227,7 @@ impl Task for Pay {
         paid: &mut Paid,
     ) -> crate::error::Result<Step<u64>> {
         sleep(Duration::from_millis(2)).await;
-        self.keys.lock().unwrap().push((paid.lines, cx.idempotency_key("pay")));
+        self.keys.lock().unwrap().push((paid.lines, cx.effect_key("pay", paid.lines)));
         if paid.lines == 20 && self.broken.load(Ordering::Relaxed) {
             return Err(Error::fatal("no such account"));
         }

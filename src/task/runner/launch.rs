@@ -93,7 +93,6 @@ impl Runner {
             controls: self.config.controls.clone(),
             yielded: 0.into(),
             has_forced: false.into(),
-            uses_step_number: false.into(),
             undoes: false.into(),
             winds_down: false.into(),
             actor: Default::default(),

@@ -3,7 +3,6 @@
 //! A failed attempt makes no new checkpoint, so gossip carries both in the task's claim. A store
 //! gets them in the header of the last checkpoint, which it lets its holder overwrite.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::TaskLoop;
@@ -113,12 +112,11 @@ impl TaskLoop {
         if !has_recovered {
             return;
         }
-        let may_count_step = !shared.uses_step_number.load(Ordering::Relaxed);
         self.undo_attempt();
         self.forget_attempts();
         self.failures.unreported = None;
         // Only a later state ends the failures in the task's claim and in a store.
-        if may_count_step && self.open().is_ok() {
+        if self.open().is_ok() {
             self.line.advance();
             self.keep().unwrap_or_else(|_| self.fall_back());
         }

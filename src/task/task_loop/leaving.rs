@@ -1,6 +1,5 @@
 //! A task that has a target, and waits for a transfer slot: whether it steps on meanwhile (Rule 18).
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -84,8 +83,7 @@ impl TaskLoop {
     /// Encodes the state of a step that has ended because it is the task's turn to move. If the step
     /// has changed nothing, it does not count, so the replicas need no new checkpoint.
     pub(super) fn keep_last_step(&mut self) -> Result<()> {
-        let is_counted = self.cx.shared().uses_step_number.load(Ordering::Relaxed);
-        let before = self.line.stepped().filter(|_| !is_counted && self.line.ahead() == 1);
+        let before = self.line.stepped().filter(|_| self.line.ahead() == 1);
         let before = before.map(|(header, state)| (header.clone(), state.clone()));
         self.keep()?;
         if let Some(before) = before {

@@ -2,8 +2,22 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use sha2::{Digest, Sha256};
+
 use super::*;
 use crate::error::Error;
+
+/// What `Cx::idempotency_key(label)` of 0.5.0 returned in the step with this number. The upgrade
+/// page gives users this function.
+fn old_key(cx: &Cx, step: u64, label: &str) -> String {
+    let hash = Sha256::new()
+        .chain_update((cx.name().len() as u64).to_be_bytes())
+        .chain_update(cx.name())
+        .chain_update(cx.run().uuid)
+        .chain_update(step.to_be_bytes())
+        .chain_update(label);
+    hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+}
 
 /// Providers hold the keys of tasks in flight: never change these values.
 #[tokio::test(start_paused = true)]
@@ -11,7 +25,7 @@ async fn keys_keep_their_released_values() {
     let keys = Log::new();
     let log = keys.clone();
     let mut world = World::new(Script::new(move |cx, _, at| {
-        log.push([cx.effect_key("instalment", 3), cx.idempotency_key("instalment/3")]);
+        log.push([cx.effect_key("instalment", 3), old_key(cx, at.n, "instalment/3")]);
         at.n += 1;
         Box::pin(async move { Ok(if at.n == 2 { Step::Done(0) } else { Step::More }) })
     }));
@@ -36,7 +50,7 @@ async fn replay_that_polls_fewer_times_charges_with_the_same_key() {
             at.n = u64::from(polls.fetch_add(1, Ordering::Relaxed) >= 5);
             Step::Wait(ms(10))
         } else {
-            log.push((cx.effect_key("charge", "order/7"), cx.idempotency_key("charge")));
+            log.push((cx.effect_key("charge", "order/7"), cx.turn().seq));
             Step::Done(0)
         };
         Box::pin(async move { Ok(step) })

@@ -4,11 +4,11 @@ use super::*;
 use crate::error::Error;
 
 /// A task with one attempt, whose first step asks `times` times for `delay`. Logs each try.
-fn postponing(delay: Duration, times: usize) -> (Script, Log<(Instant, u32, u64, String)>) {
+fn postponing(delay: Duration, times: usize) -> (Script, Log<(Instant, u32, u64, u64)>) {
     let tries = Log::new();
     let log = tries.clone();
     let script = Script::new(move |cx, _, at| {
-        log.push((Instant::now(), cx.attempt(), at.n, cx.idempotency_key("charge")));
+        log.push((Instant::now(), cx.attempt(), at.n, cx.turn().seq));
         at.n += 1;
         let is_over = log.len() > times;
         let result = if is_over { Ok(Step::Done(at.n)) } else { Err(Error::retry_after(delay)) };
@@ -27,8 +27,8 @@ async fn retry_after_keeps_the_step_and_spends_no_attempt() {
         let tries = tries.all();
         assert_eq!(tries.len(), 51);
         for pair in tries.windows(2) {
-            let (at, attempt, state, key) = &pair[1];
-            assert_eq!((*at - pair[0].0, *attempt, *state, key), (waited, 1, 0, &pair[0].3));
+            let (at, attempt, state, step) = &pair[1];
+            assert_eq!((*at - pair[0].0, *attempt, *state, *step), (waited, 1, 0, 0));
         }
     }
 }

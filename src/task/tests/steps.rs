@@ -371,43 +371,6 @@ async fn progress_is_readable_at_once_and_a_failed_steps_report_is_taken_back() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idempotency_key_names_a_step_of_a_run_whoever_takes_it() {
-    let keys = Log::new();
-    let script = {
-        let keys = keys.clone();
-        Script::new(move |cx, _, at| {
-            let keys = keys.clone();
-            Box::pin(async move {
-                keys.push((cx.idempotency_key("a"), cx.idempotency_key("b")));
-                if cx.attempt() == 1 && at.n == 0 {
-                    return Err(Error::retry("once more"));
-                }
-                at.n += 1;
-                Ok(if at.n == 3 { Step::Done(3) } else { Step::More })
-            })
-        })
-    };
-    let mut world = World::new(script);
-    world.start("x");
-    let (header, state, _) = world.commit().await;
-    world.outcome().await;
-    world.resume(9, header, state);
-    world.outcome().await;
-    let mut other = spec(Script::KIND, "x");
-    other.run.uuid = Uuid::from_u128(8);
-    world.runner.start(fresh(other));
-    world.outcome().await;
-
-    let keys = keys.all();
-    assert_eq!(keys[0], keys[1], "the same on every attempt");
-    assert_eq!(keys[2], keys[4], "the same under another epoch");
-    assert_ne!(keys[0].0, keys[0].1, "another for another label");
-    assert_ne!(keys[1].0, keys[2].0, "another for another step");
-    assert_ne!(keys[0].0, keys[6].0, "another for another run");
-    assert_eq!(keys[0].0.len(), 32);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_state_over_its_limit_parks_the_task_with_its_last_state_and_advice() {
     let script = Script::new(|_, _, at| {
         Box::pin(async move {

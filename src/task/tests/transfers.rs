@@ -225,7 +225,7 @@ async fn delayed_steps_wait_and_their_tasks_still_commit_and_move() {
 
 #[tokio::test(start_paused = true)]
 async fn step_that_only_ends_its_wait_for_a_move_makes_no_checkpoint() {
-    for (how, seq) in [("waits", 1), ("writes", 2), ("reports", 2), ("keys", 2), ("forces", 2)] {
+    for (how, seq) in [("waits", 1), ("writes", 2), ("reports", 2), ("forces", 2)] {
         let script = Script::new(move |cx, _, at| {
             Box::pin(async move {
                 if std::mem::replace(&mut at.n, 1) == 1 {
@@ -233,7 +233,6 @@ async fn step_that_only_ends_its_wait_for_a_move_makes_no_checkpoint() {
                     match how {
                         "writes" => at.n = 2,
                         "reports" => cx.progress(1, 2),
-                        "keys" => drop(cx.idempotency_key("mail")),
                         "forces" => cx.checkpoint_now(),
                         _ => {}
                     }

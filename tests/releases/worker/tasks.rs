@@ -9,6 +9,7 @@ use std::time::Duration;
 use handover::{Cx, Error, Result, Retry, Step, Task};
 use handover_postgres::tokio_postgres::{self, Client, NoTls};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use crate::orders::Script;
@@ -38,6 +39,18 @@ pub async fn connect(url: &str) -> Result<Client, tokio_postgres::Error> {
     Ok(client)
 }
 
+/// What `Cx::idempotency_key(label)` of 0.5.0 returned in the step with this number. The upgrade
+/// page gives users this function, and the recorded effects of every release have its keys.
+fn old_key(cx: &Cx, step: u64, label: &str) -> String {
+    let hash = Sha256::new()
+        .chain_update((cx.name().len() as u64).to_be_bytes())
+        .chain_update(cx.name())
+        .chain_update(cx.run().uuid)
+        .chain_update(step.to_be_bytes())
+        .chain_update(label);
+    hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 pub struct Scripted {
     pub shared: Shared,
     pub revision: String,
@@ -65,8 +78,7 @@ impl Task for Scripted {
         match script {
             Script::Gated => {
                 cx.progress(1, 2);
-                #[allow(deprecated, reason = "tasks in flight depend on the values of this key")]
-                self.shared.log(cx.name(), cx.idempotency_key("effect"))?;
+                self.shared.log(cx.name(), old_key(cx, 1, "effect"))?;
                 for polls in (2..).take_while(|_| !self.shared.is_open()) {
                     // Without progress, a slow test would see the step reported as hanging.
                     cx.progress(polls, polls + 1);
