@@ -37,10 +37,10 @@ pub(crate) enum Letter {
         /// Who wrote it, where it was forwarded: no one forwards it again.
         #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
         from: Option<SessionId>,
-        /// Only for a node with `Feature::Serving`.
+        /// Only for a task.
         #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
         purpose: Option<Purpose>,
-        /// For how much longer the caller waits. Releases up to 0.3.0 do not send it.
+        /// For how much longer the caller waits.
         #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
         left_ms: Option<u32>,
     },
@@ -82,7 +82,7 @@ pub(crate) enum Letter {
         #[serde(rename = "b")]
         letter: Bytes,
     },
-    /// One cast for several processes. Only for a node with `Feature::Serving`, and never relayed.
+    /// One cast for several processes. It is never relayed.
     #[serde(rename = "m")]
     Broadcast {
         /// Their names, each with the cast's place among those of the writer to that process.
@@ -210,7 +210,7 @@ grows!(Undelivered, "Refused");
 /// Of a reason, in bytes: it may quote the message.
 const MAX_REASON: usize = 256;
 
-/// Ends the text of a failure that a repetition cannot mend. Older releases would take a new variant for `Refused`.
+/// Ends the text of a failure that a repetition cannot mend. A node of 0.5.0 would take a new variant for `Refused`.
 const FATAL: &str = " (fatal)";
 
 impl Undelivered {

@@ -68,9 +68,8 @@ impl Offices {
         let _ = self.line.way.set((me, mailer));
     }
 
-    /// For each peer, whether it has `Feature::Serving`. Without those that are gone and lack it.
     pub(crate) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
-        self.line.context.set_peers(peers);
+        self.line.context.set_peers_with_record(peers.into_keys().collect());
     }
 
     /// Decides whether the nodes for which senders wait are silent. Call it at least once a tick.
@@ -429,10 +428,9 @@ impl Office {
         }
     }
 
-    /// Whether a node has `Feature::Serving`. None if that is not known.
-    pub(crate) fn serves(&self, node: &SessionId) -> Option<bool> {
-        let is_me = self.way().is_ok_and(|(me, _)| me == node);
-        if is_me { Some(true) } else { self.line.context.serves(node) }
+    /// Whether a node is this one, or a peer whose record has arrived.
+    pub(crate) fn has_record(&self, node: &SessionId) -> bool {
+        self.way().is_ok_and(|(me, _)| me == node) || self.line.context.has_record(node)
     }
 
     /// Reports a message to or from `name` that is dropped or refused.

@@ -576,8 +576,7 @@ pub enum Step<O> {
     ///
     /// The wait is part of the checkpoint. It lasts through handovers, crashes, a pause, and a
     /// restart of all nodes that have a store or data directories. The next node waits for the rest
-    /// by the wall clock, and never for longer than the whole delay. A node of version 0.1.0
-    /// does not know of the wait, and calls the step at once.
+    /// by the wall clock, and never for longer than the whole delay.
     ///
     /// A call ends a wait of 10 s or more, if the step that
     /// returned the wait has looked for messages with [`Cx::try_receive`] or [`Cx::receive`]. Such

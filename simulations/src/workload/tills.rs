@@ -81,10 +81,6 @@ impl Errand {
                 (Stage::Complete, &facts.bids[..], state)
             }
             (Stage::Complete, Ok(()), Ok(state)) => (Stage::Deleted, &[][..], state),
-            // Beside an older release, nothing is deleted.
-            (Stage::Complete, Err(MailError::Refused { .. }), Ok(state)) => {
-                (Stage::Deleted, &facts.bids[..], state)
-            }
             _ => return,
         };
         state.sort_unstable();

@@ -1,7 +1,7 @@
 //! The values of a loop's earlier rounds, which are kept for their undos.
 //!
 //! The newest such value is whole. An older one may be a delta from the next, because undos read
-//! them backwards. The delta takes the place of the value, so that 0.3.0 passes it on unchanged.
+//! them backwards. The delta takes the place of the value.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::rules::delta::{Delta, Signature};
 
 /// The first byte of a delta. No MessagePack value begins with it.
 const DELTA: u8 = 0xc1;
-/// Values stay whole, and so readable for 0.3.0, until they take about this many bytes together.
+/// Values stay whole until they take about this many bytes together.
 const MAX_WHOLE: u64 = 64 << 10;
 
 pub(super) fn is_delta(value: &[u8]) -> bool {

@@ -191,8 +191,7 @@ impl<T> Handle<T> {
     /// already retried the run, the call changes nothing.
     ///
     /// The last state is kept, even while nodes are replaced, unless the kind's own
-    /// [retention](crate::Task::retention) ends. You can therefore fix the code, deploy it, and then retry. A run that failed on a
-    /// node of the first release of 0.1.0 has no last state.
+    /// [retention](crate::Task::retention) ends. You can therefore fix the code, deploy it, and then retry.
     ///
     /// An enqueued run waits for the limit and the rate of its key again.
     ///
@@ -246,10 +245,8 @@ impl<T> Handle<T> {
     /// # Errors
     /// The same as for [`Handle::retry`]. Returns [`HandleError::UnknownStep`] unless the run has
     /// stored the step, and [`HandleError::NothingToRetry`] if the run has undone its work. Returns
-    /// [`HandleError::Refused`] if the run has not failed, or if its store does not implement
-    /// [`Ledger::retry_from`](crate::store::Ledger::retry_from). After [`HandleError::TimedOut`],
-    /// look at the run before you repeat the call: if it has failed again, the steps would run a
-    /// third time.
+    /// [`HandleError::Refused`] if the run has not failed. After [`HandleError::TimedOut`], look at
+    /// the run before you repeat the call: if it has failed again, the steps would run a third time.
     pub async fn retry_from(&self, step: impl AsRef<str>) -> Result<(), HandleError> {
         let (task, step) = (self.task()?, step.as_ref());
         task.node.with_majority(task.kind, || self.node.backend().retry(task, Some(step))).await
@@ -263,7 +260,7 @@ impl<T> Handle<T> {
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. Returns [`HandleError::Refused`] if the run has not ended,
-    /// if it has [undos](crate::flow::Call::undo) pending, if its store cannot record dismissals, or, without a store, while a node runs an older release.
+    /// or if it has [undos](crate::flow::Call::undo) pending.
     pub async fn dismiss(&self) -> Result<(), HandleError> {
         let task = self.task()?;
         let dismiss = || self.node.backend().call(Some(&task.name), |it| it.dismiss(task));

@@ -139,7 +139,7 @@ pub(crate) fn open_answer<R: Message>(
 pub(crate) fn deliver_within<'a>(
     backend: &'a dyn Backend,
     task: &'a TaskRef,
-    mut errand: Errand<'a>,
+    errand: Errand<'a>,
     patience: Duration,
     mut body: Body,
 ) -> BoxFuture<'a, Result<(Body, SessionId), MailError>> {
@@ -160,11 +160,6 @@ pub(crate) fn deliver_within<'a>(
         let (open, lasting) = match errand.key() {
             Some(Key::Fresh) => (Some(begin(None)), None),
             Some(Key::Named(key)) => (Some(begin(Some(key))), None),
-            // A step's call has always gone without a key beside such a node.
-            Some(Key::Lasting(key)) if key.0.rereads && office.context().older_node().is_some() => {
-                errand = Errand::AskActor(Key::Fresh);
-                (Some(begin(None)), None)
-            }
             Some(Key::Lasting(key)) => (None, Some(key.0)),
             None => (None, None),
         };
@@ -194,7 +189,7 @@ pub(crate) fn deliver_within<'a>(
                 // An older call that stays open keeps the floor from confirming this one.
                 let is_due = |ticket: &Ticket| is_large || ticket.number - ticket.floor > CONFIRM.1;
                 if let Some(ticket) = open.as_ref().map(|it| it.ticket).filter(is_due)
-                    && office.serves(&from) == Some(true)
+                    && office.has_record(&from)
                 {
                     office.confirm(&from, &task.name, &ticket);
                 }
@@ -202,12 +197,7 @@ pub(crate) fn deliver_within<'a>(
             }
             // These errors would say that the message was not handled.
             (
-                Err(
-                    MailError::NotFound { .. }
-                    | MailError::Full { .. }
-                    | MailError::NoLink { .. }
-                    | MailError::OlderNode { .. },
-                ),
+                Err(MailError::NotFound { .. } | MailError::Full { .. } | MailError::NoLink { .. }),
                 Some(doubt),
             ) => Err(doubt),
             (Err(error), _) => Err(error),
@@ -256,19 +246,11 @@ async fn deliver(
             Taker::Runs { name, on } => {
                 let now = || holder(task);
                 let way = Way { office, to: &on, name: &name, now: &now };
-                // An older node would drop the key, as the task's owner or as its replica.
-                let older = ticket.and_then(|_| office.context().older_node());
-                if let Some(node) =
-                    older.clone().filter(|_| doubt.is_some() || errand.key() != Some(Key::Fresh))
-                {
-                    return Err(MailError::OlderNode { node });
-                }
-                let keyed = ticket.filter(|_| older.is_none());
-                if office.reaches(way.to) && (keyed.is_none() || office.serves(way.to).is_some()) {
+                if office.reaches(way.to) && (ticket.is_none() || office.has_record(way.to)) {
                     *standing = MailError::TimedOut { name: name.clone() };
                     let deadline = Instant::now().checked_add(limit.left());
-                    let terms = Terms { ticket: keyed, deadline };
-                    let copy = keyed.and_then(|_| body.encoded().ok());
+                    let terms = Terms { ticket, deadline };
+                    let copy = ticket.and_then(|_| body.encoded().ok());
                     let sent = answered(pin!(office.call(way.to, way.name, body, terms))).await;
                     let mut is_full = false;
                     match (sent, copy) {
@@ -288,7 +270,7 @@ async fn deliver(
                         }
                         (Err(error), _) => return Err(way.undeliverable(error)),
                     }
-                    if let Some(ticket) = keyed.filter(|_| is_full) {
+                    if let Some(ticket) = ticket.filter(|_| is_full) {
                         // The repetitions of a large burst must leave the task time to serve it.
                         let jitter = f64::from(ticket.key as u8) / 256.0;
                         wait += (began.elapsed() / 2).min(MAX_FULL_MAILBOX_DELAY).mul_f64(jitter);
@@ -356,7 +338,7 @@ async fn recall(
         );
     };
     let office = &task.node.board.tasks;
-    if !office.reaches(&session) || office.serves(&session) != Some(true) {
+    if !office.reaches(&session) || !office.has_record(&session) {
         return Err(MailError::Ended { name });
     }
     let way = Way { office, to: &session, name: &name, now: &|| None };

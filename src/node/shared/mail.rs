@@ -180,15 +180,6 @@ pub enum MailError {
         /// The text of the [`RunError`](crate::errors::RunError).
         why: String,
     },
-    /// A node of an older release could lose the call's key. The message was not handled.
-    #[error(
-        "a call with a key cannot be sent while the node {node} runs an older release of handover: \
-         finish the deploy, or send the call without a key"
-    )]
-    OlderNode {
-        /// The older node.
-        node: NodeId,
-    },
     /// An [actor's](crate::actor) handler has returned an error or has panicked. Its changes were
     /// rolled back, and the actor continues.
     #[error("{name} has failed to handle the message, and has not changed: {why}")]

@@ -1,7 +1,7 @@
 //! How a checkpoint carries its task's keys and events.
 //!
-//! A small attachment is a field of the header, which older releases ignore. A header is bounded, so
-//! a larger one follows the state: its bytes, their length (4 bytes), their xxh3-64, and [`MAGIC`].
+//! A small attachment is a field of the header. A header is bounded, so a larger one follows the
+//! state: its bytes, their length (4 bytes), their xxh3-64, and [`MAGIC`].
 
 use std::cmp::Ordering;
 

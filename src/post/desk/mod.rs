@@ -413,12 +413,8 @@ impl Desk {
         attachment.unwrap_or_default().attach(header, state);
     }
 
-    /// Whether an older node is present, and could not read the checkpoint of `step`.
-    pub(crate) fn excludes_older_node(&self, step: u64) -> bool {
-        let state = self.state.lock();
-        let attachment = state.papers.as_ref().and_then(|papers| papers.attachment.as_ref());
-        matches!(attachment, Some((of, Attachment::BehindState(_))) if *of == step)
-            && self.context.older_node().is_some()
+    pub(crate) const fn excludes_older_node(&self, _: u64) -> bool {
+        false
     }
 
     fn attachment(
@@ -429,11 +425,8 @@ impl Desk {
         state_len: usize,
     ) -> Attachment {
         let (step, in_header) = (header.position.seq, attachment::space_in(header));
-        let behind = match self.context.older_node() {
-            Some(_) => 0,
-            // The last state of a failed run must fit with its header.
-            None => limits::STATE.saturating_sub(state_len + (128 << 10) + attachment::FOOTER),
-        };
+        // The last state of a failed run must fit with its header.
+        let behind = limits::STATE.saturating_sub(state_len + (128 << 10) + attachment::FOOTER);
         let Some(mut space) = in_header.max(behind).checked_sub(OVERHEAD) else {
             return Attachment::None;
         };

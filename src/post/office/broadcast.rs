@@ -119,9 +119,9 @@ impl Office {
         }
     }
 
-    /// Whether a link leads straight to a node that knows [`Letter::Broadcast`].
+    /// Whether a node's record has arrived, and a link leads straight to it.
     fn reads_broadcasts(&self, node: &SessionId) -> bool {
-        self.line.context.serves(node) == Some(true) && self.line.relay_to(node).is_none()
+        self.line.context.has_record(node) && self.line.relay_to(node).is_none()
     }
 
     /// The letters for these receivers, each with its first receiver and the number of all.

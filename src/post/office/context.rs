@@ -1,19 +1,18 @@
 //! What the offices and the desks of a node share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::mutex::Mutex;
 use crate::post::losses::Losses;
-use crate::rules::ids::{NodeId, SessionId};
+use crate::rules::ids::SessionId;
 
 #[derive(Default)]
 pub(crate) struct Context {
     pub(crate) losses: Arc<Losses>,
     numbers: AtomicU64,
-    /// For each peer, whether it has `Feature::Serving`. Without those that are gone and lack it.
-    peers: RwLock<BTreeMap<SessionId, bool>>,
+    peers_with_record: RwLock<BTreeSet<SessionId>>,
     peers_without_newer_build: Mutex<BTreeSet<SessionId>>,
     /// Held while an actor handles a message that may have crashed a process, so that a further crash blames no other.
     pub(crate) suspects_turn: Arc<tokio::sync::Mutex<()>>,
@@ -25,8 +24,8 @@ impl Context {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
-        *self.peers.write().unwrap_or_else(PoisonError::into_inner) = peers;
+    pub(crate) fn set_peers_with_record(&self, peers: BTreeSet<SessionId>) {
+        *self.peers_with_record.write().unwrap_or_else(PoisonError::into_inner) = peers;
     }
 
     pub(crate) fn set_peers_without_newer_build(&self, peers: BTreeSet<SessionId>) {
@@ -37,17 +36,7 @@ impl Context {
         !self.peers_without_newer_build.lock().contains(peer)
     }
 
-    /// Whether a peer has `Feature::Serving`. None if that is not known.
-    pub(super) fn serves(&self, peer: &SessionId) -> Option<bool> {
-        self.peers().get(peer).copied()
-    }
-
-    /// A present peer that lacks `Feature::Serving`.
-    pub(crate) fn older_node(&self) -> Option<NodeId> {
-        self.peers().iter().find(|(_, serves)| !**serves).map(|(peer, _)| peer.node.clone())
-    }
-
-    fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<SessionId, bool>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn has_record(&self, peer: &SessionId) -> bool {
+        self.peers_with_record.read().unwrap_or_else(PoisonError::into_inner).contains(peer)
     }
 }

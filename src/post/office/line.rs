@@ -23,9 +23,6 @@ const MEMORY: usize = 256 << 20;
 /// The fewest bytes that a message counts for.
 const LEAST: u32 = 256;
 
-/// The longest letter that a node without `Feature::Serving` reads. It closes the link at a longer one.
-const OLD_MAX_LETTER: usize = 64 << 10;
-
 /// The state that all offices of a node share.
 pub(super) struct Line {
     /// The way to other nodes, and who this one is. Letters to others are refused before it is there.
@@ -120,22 +117,10 @@ impl Line {
         letter: Bytes,
     ) -> Result<(SessionId, Bytes), Undelivered> {
         let (Some(by), Some((me, _))) = (by, self.way.get()) else {
-            return self.fit(to, letter);
+            return Ok((to.clone(), letter));
         };
         let letter = Letter::Relay { from: me.clone(), to: to.clone(), letter };
-        self.fit(&by, self.fit(to, self.encode(scope, &letter)?)?.1)
-    }
-
-    /// Refuses a letter that is too long for a node.
-    fn fit(&self, to: &SessionId, letter: Bytes) -> Result<(SessionId, Bytes), Undelivered> {
-        if letter.len() <= OLD_MAX_LETTER || self.context.serves(to) == Some(true) {
-            return Ok((to.clone(), letter));
-        }
-        Err(Undelivered::refused(format_args!(
-            "the value is too large for the node {}, which is not known to read more than 62 KiB: \
-             try again when all nodes run handover 0.3.0 or later",
-            to.node
-        )))
+        Ok((by, self.encode(scope, &letter)?))
     }
 
     /// Whether the writer of a letter that `by` has relayed is a peer. Notes the way for the answer.

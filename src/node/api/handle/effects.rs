@@ -107,7 +107,7 @@ impl Node {
         let office = &self.local().board.tasks;
         for (name, key) in keys {
             let owner = self.registry().get(name).map(|entry| entry.session);
-            if let Some(owner) = owner.filter(|it| office.serves(it) == Some(true)) {
+            if let Some(owner) = owner.filter(|it| office.has_record(it)) {
                 office.confirm(&owner, name, &Ticket::lasting(key));
             }
         }

@@ -101,9 +101,6 @@ impl Names {
     /// [`Names::resolve_conflicts`] is not asked. `lock` and `join` replace nobody. Names and
     /// locks share one namespace, so a registration also takes a lock of the same name.
     ///
-    /// While a node of 0.4.0 or older is in the cluster, the handle's registrations fail with
-    /// [`RegisterNameError::OlderRelease`].
-    ///
     /// ```no_run
     /// # async fn example(names: handover::Names) -> handover::Result<()> {
     /// let connection = names.replacing().register("user/ann", &()).await?;
@@ -275,8 +272,7 @@ impl Names {
         refusals: &mut Vec<RegisterNameError>,
     ) -> Result<(), RegisterNameError> {
         let mut granted = answer.map_err(|refusal| match refusal {
-            NotGranted::Joining => RegisterNameError::NotReady,
-            NotGranted::OlderRelease(node) => RegisterNameError::OlderRelease { node },
+            NotGranted::Joining | NotGranted::OlderRelease(_) => RegisterNameError::NotReady,
         })?;
         if !granted.is_in(&self.directory) {
             // The scope was left, and joined again by others.
@@ -592,16 +588,6 @@ pub enum RegisterNameError {
     Unanswered {
         /// The requested name.
         name: Name,
-    },
-    /// A registration of [`Names::replacing`] needs release 0.5.0 or later on all nodes.
-    #[error(
-        "{node} runs a release of handover that cannot replace a name's holder: use a plain \
-         registration until all nodes are upgraded"
-    )]
-    #[non_exhaustive]
-    OlderRelease {
-        /// A node with an older release.
-        node: NodeId,
     },
     /// This node has reached `max_registrations`.
     #[error(

@@ -221,7 +221,6 @@ impl Source {
 
     /// For a task that waits for an operator.
     async fn read_halted(&mut self, entry: &Entry, round: u64) -> Next {
-        let is_older = self.node.local.board.tasks.serves(&entry.session) == Some(false);
         let has_failed = match timeout(LAST_EVENTS_TIMEOUT, self.fetch(entry, false)).await {
             Ok(Ok(batch)) => {
                 self.absorb(batch, entry, round).await;
@@ -230,7 +229,7 @@ impl Source {
             _ if entry.in_store => {
                 matches!(self.look_in_store(Some(entry), round).await, Next::Retry)
             }
-            Ok(Err(Undeliverable::NoWay)) | Err(_) => !is_older && !self.is_gone(&entry.session),
+            Ok(Err(Undeliverable::NoWay)) | Err(_) => !self.is_gone(&entry.session),
             Ok(Err(_)) => !self.read_checkpoint(entry, round).await,
         };
         if has_failed { Next::Retry } else { Next::Rest }
@@ -306,9 +305,6 @@ impl Source {
     }
 
     async fn follow_loop(&mut self, entry: &Entry, round: u64, is_synced: bool) -> Next {
-        if self.node.local.board.tasks.serves(&entry.session) == Some(false) {
-            return Next::Rest;
-        }
         let may_prove = !self.is_isolated(entry);
         let is_current =
             |state: &State| state.live_round == round && !(may_prove && state.awaits_proof());
@@ -333,7 +329,6 @@ impl Source {
         if self.has_all_of(entry) {
             return Next::End(End::Complete);
         }
-        let serves = self.node.local.board.tasks.serves(&entry.session);
         let is_gone = self.is_gone(&entry.session);
         let is_late = self.has_been_missing_for(LAST_EVENTS_TIMEOUT);
         let was_at_rest = matches!(self.last, Some(Last::Row(_) | Last::Stopped { .. }));
@@ -343,7 +338,6 @@ impl Source {
                 End::Complete
             }
             Ok(Err(Undeliverable::Untaken(_))) if self.last != Some(Last::Running) => End::Empty,
-            _ if serves == Some(false) => End::Empty,
             Ok(Err(Undeliverable::NoWay)) | Err(_) if !is_gone && !is_late => return Next::Retry,
             _ if was_at_rest && entry.state == TaskState::Cancelled => End::Empty,
             _ => End::Incomplete,
@@ -472,7 +466,7 @@ impl Source {
 
     async fn fetch(&self, entry: &Entry, waits: bool) -> Result<Batch, Undeliverable> {
         let office = &self.node.local.board.tasks;
-        if !office.reaches(&entry.session) || office.serves(&entry.session) != Some(true) {
+        if !office.reaches(&entry.session) || !office.has_record(&entry.session) {
             return Err(Undeliverable::NoWay);
         }
         let fetch = self.buffer.read(|state| Fetch {
