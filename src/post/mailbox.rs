@@ -309,6 +309,10 @@ impl Mailbox {
         self.0.queue.lock().messages.is_empty()
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.queue.lock().is_closed
+    }
+
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

@@ -11,13 +11,8 @@ use super::*;
 use crate::rules::claim::Phase;
 use crate::rules::deaths::Deaths;
 use crate::rules::ids::{NodeId, RunId, SessionId};
-use crate::rules::io::Gone;
 use crate::rules::lease::Epoch;
 use crate::rules::mode::TakeoverTerms;
-use crate::rules::names::{
-    Action, Consent, Event, Message, Registrar, RegistrarTiming, WireRecord, Written,
-};
-use crate::rules::time::Time;
 
 fn claim(name: &str, node: &str, epoch: u64, phase: Phase) -> Claim {
     Claim {

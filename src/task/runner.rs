@@ -440,7 +440,7 @@ impl Runner {
         self.capacity.freed().await;
     }
 
-    /// See [`Inbox::disconnect`].
+    /// Treats a task's callers and subscribers as if its node had crashed.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn disconnect(&self, name: &Name) {
         self.tasks.get(name).inspect(|entry| entry.shared.inbox.close());

@@ -232,7 +232,7 @@ fn loop_that_collects_ids_grows_with_its_rounds_and_undoes_each_with_its_value()
         let rounds = f.repeat("rows", Vec::new()).run(async |mut f, mut ids: Vec<String>| {
             let count = ids.len();
             if count == 120 {
-                return f.sleep("rest", DAY).await.and(give_up());
+                return f.sleep("rest", DAY).await.and(give_up()).map(Break);
             }
             if count % 7 != 3 {
                 let undo = async |_, _| {

@@ -19,7 +19,7 @@ use crate::codec;
 use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
 use crate::post::timings::PUBLISH_SILENCE_TIMEOUT;
 use crate::post::{Body, Loss, MAX_BODY, Message};
-use crate::registry::{Registered, Selection};
+use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Consent, MEMBER_SEPARATOR};
 
