@@ -27,8 +27,7 @@ impl Names {
     ///
     /// A slow reader never blocks the node. It gets the difference between the present holders and
     /// those that it knows, so it may skip a name that was held only briefly. Different names arrive
-    /// in no particular order. For each change with its cause, use [`Names::watch`]. For the present
-    /// holders as one list, use [`Holders::snapshot`].
+    /// in no particular order. For the present holders as one list, use [`Holders::snapshot`].
     ///
     /// The stream ends when this node closes or leaves the scope. It does not report the remaining
     /// names as free, because other nodes may still hold them.

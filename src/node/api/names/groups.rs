@@ -1,7 +1,7 @@
 //! Groups: names that many hold at once.
 //!
 //! A member is a name of its own under that of its group, so that everything that is true of names is true of
-//! members: who joins is seen by all, who dies has left, and a watcher misses nothing.
+//! members: who joins is seen by all, who dies has left, and a follower sees both.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -29,7 +29,7 @@ impl Names {
     ///
     /// No other node is consulted, and joining twice creates two members. Only members that joined
     /// with [`Names::join_process`] receive the group's messages. Each member is a name under
-    /// `GROUP/~`, so it also appears in lookups, counts and watches of all names.
+    /// `GROUP/~`, so it also appears in lookups, counts and streams of all names.
     ///
     /// # Errors
     /// See [`RegisterNameError`]. The length limit of a group's name is 40 bytes lower than that of
