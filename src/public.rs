@@ -60,7 +60,7 @@ pub mod nodes {
 pub mod names {
     pub use crate::node::{Held, Names, Process, Registration};
     pub use crate::post::{Message, Request};
-    pub use crate::registry::{Holders, NameEvent, NameWatch, Registered};
+    pub use crate::registry::{Holders, Registered};
     #[doc(inline)]
     pub use crate::rules::names::Consent;
 }
@@ -156,7 +156,7 @@ pub mod placement {
 /// | `run_timeout` | The clock stops, also while the task sleeps. | The run has the time that it had left. |
 /// | a sleep, a retry delay | The time keeps running. | The task waits for the rest, if any, and keeps its count of attempts. |
 /// | a signal, and its deadline (`within`) | Signals are accepted. The deadline keeps running. | The task reads its signal, even after the deadline. It times out only if there is none. |
-/// | `ask`, `call`, `cast` | No message is handled, so a call fails or times out. | A held task handles the messages that are still in its memory. A paused task gets the casts that it had not read, if the pause was shorter than ten minutes. |
+/// | `ask`, `call` | No message is handled, so a call fails or times out. | A held task handles the messages that are still in its memory. |
 /// | a subscription | It stays open. | It gets the next events. |
 /// | a follow-up | It waits for the paused run. | It starts when that run has ended. |
 /// | retention | Nothing of the run expires, nor do the results of its children. | |
@@ -182,11 +182,9 @@ pub mod controls {
 /// | [`Names::follow`](crate::names::Names::follow) | the present holders of registered names, and then their changes |
 /// | [`Node::events`](crate::Node::events) | this node's [`NodeEvent`](crate::events::NodeEvent)s |
 /// | [`Node::watch`](crate::Node::watch) | the [`TaskEvent`](crate::events::TaskEvent)s of all tasks under a prefix, wherever they run |
-/// | [`Names::watch`](crate::names::Names::watch) | the [`NameEvent`](crate::names::NameEvent)s of registered names |
 ///
-/// The last three streams buffer [`event_backlog`](crate::NodeBuilder::event_backlog) events. Node
-/// and task events serialize with the variant's name in the field `event`, in snake_case. Name
-/// events do not serialize.
+/// The last two streams buffer [`event_backlog`](crate::NodeBuilder::event_backlog) events. Their
+/// events serialize with the variant's name in the field `event`, in snake_case.
 ///
 /// # Log targets
 ///

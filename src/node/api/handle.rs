@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::node::backend::messages::Errand;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::HandleError;
-use crate::node::shared::mail::{MAIL_TIMEOUT, MailError};
+use crate::node::shared::mail::MailError;
 use crate::post::{Body, Message};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
@@ -191,8 +191,7 @@ impl<T> Handle<T> {
     /// already retried the run, the call changes nothing.
     ///
     /// The last state is kept, even while nodes are replaced, unless the kind's own
-    /// [retention](crate::Task::retention) ends. You can therefore fix the code, deploy it, and then retry. A run that failed on a
-    /// node of the first release of 0.1.0 has no last state.
+    /// [retention](crate::Task::retention) ends. You can therefore fix the code, deploy it, and then retry.
     ///
     /// An enqueued run waits for the limit and the rate of its key again.
     ///
@@ -246,10 +245,8 @@ impl<T> Handle<T> {
     /// # Errors
     /// The same as for [`Handle::retry`]. Returns [`HandleError::UnknownStep`] unless the run has
     /// stored the step, and [`HandleError::NothingToRetry`] if the run has undone its work. Returns
-    /// [`HandleError::Refused`] if the run has not failed, or if its store does not implement
-    /// [`Ledger::retry_from`](crate::store::Ledger::retry_from). After [`HandleError::TimedOut`],
-    /// look at the run before you repeat the call: if it has failed again, the steps would run a
-    /// third time.
+    /// [`HandleError::Refused`] if the run has not failed. After [`HandleError::TimedOut`], look at
+    /// the run before you repeat the call: if it has failed again, the steps would run a third time.
     pub async fn retry_from(&self, step: impl AsRef<str>) -> Result<(), HandleError> {
         let (task, step) = (self.task()?, step.as_ref());
         task.node.with_majority(task.kind, || self.node.backend().retry(task, Some(step))).await
@@ -263,7 +260,7 @@ impl<T> Handle<T> {
     ///
     /// # Errors
     /// The same as for [`Handle::pause`]. Returns [`HandleError::Refused`] if the run has not ended,
-    /// if it has [undos](crate::flow::Call::undo) pending, if its store cannot record dismissals, or, without a store, while a node runs an older release.
+    /// or if it has [undos](crate::flow::Call::undo) pending.
     pub async fn dismiss(&self) -> Result<(), HandleError> {
         let task = self.task()?;
         let dismiss = || self.node.backend().call(Some(&task.name), |it| it.dismiss(task));
@@ -343,42 +340,8 @@ impl<T: Job> Handle<T> {
         patience: Duration,
         message: M,
     ) -> Result<R, MailError> {
-        self.send(Errand::Call, patience, Body::new(message)).await
-    }
-
-    /// Like [`Handle::call`], but expects no reply and does not confirm that the task handled the
-    /// message.
-    ///
-    /// The call waits up to 5 s for the task to run. If the task is slow to read its messages, the
-    /// call waits as [`Names::cast`](crate::Names::cast) does.
-    ///
-    /// A cast wakes the task as a call does. If the task moves before it reads the cast, the cast
-    /// follows it, and the casts of one sender stay in order. A cast waits for up to ten minutes,
-    /// and only in memory: a crash of the node that holds it loses it.
-    ///
-    /// After 2 s, later messages may overtake a cast that is still following its task. A broken
-    /// link loses the casts on their way, and the sender logs how many may be lost. An accepted
-    /// cast is also dropped, counted and logged in these cases:
-    ///
-    /// - The step that has read it fails, or does not end within a move's `stop_grace`. With
-    ///   [`lazy_encoding`](crate::Task::lazy_encoding), that also holds for the later steps until a
-    ///   checkpoint.
-    /// - The run ends first.
-    /// - The node that holds the cast stops before the task runs again.
-    ///
-    /// # Errors
-    /// See [`MailError`]. After an error, the message was not sent.
-    pub async fn cast<M: Message>(&self, message: M) -> Result<(), MailError> {
-        self.send(Errand::Cast, MAIL_TIMEOUT, Body::new(message)).await
-    }
-
-    async fn send<R: Message>(
-        &self,
-        errand: Errand<'_>,
-        patience: Duration,
-        body: Body,
-    ) -> Result<R, MailError> {
-        let sent = pin!(self.node.backend().send(self.recipient()?, errand, patience, body));
+        let (task, body) = (self.recipient()?, Body::new(message));
+        let sent = pin!(self.node.backend().send(task, Errand::Call, patience, body));
         self.node.reporting_cycle(sent).await
     }
 }

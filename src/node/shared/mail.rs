@@ -154,7 +154,7 @@ pub enum MailError {
     /// The task runs on a node that shares only the store with this node. The message was not
     /// handled.
     #[error(
-        "{name} runs on {by}, and `call` and `cast` need a link to that node: connect the nodes, \
+        "{name} runs on {by}, and `ask` and `call` need a link to that node: connect the nodes, \
          or send a signal instead"
     )]
     NoLink {
@@ -179,15 +179,6 @@ pub enum MailError {
         name: Name,
         /// The text of the [`RunError`](crate::errors::RunError).
         why: String,
-    },
-    /// A node of an older release could lose the call's key. The message was not handled.
-    #[error(
-        "a call with a key cannot be sent while the node {node} runs an older release of handover: \
-         finish the deploy, or send the call without a key"
-    )]
-    OlderNode {
-        /// The older node.
-        node: NodeId,
     },
     /// An [actor's](crate::actor) handler has returned an error or has panicked. Its changes were
     /// rolled back, and the actor continues.

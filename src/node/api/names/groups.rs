@@ -1,7 +1,7 @@
 //! Groups: names that many hold at once.
 //!
 //! A member is a name of its own under that of its group, so that everything that is true of names is true of
-//! members: who joins is seen by all, who dies has left, and a watcher misses nothing.
+//! members: who joins is seen by all, who dies has left, and a follower sees both.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -19,7 +19,7 @@ use crate::codec;
 use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
 use crate::post::timings::PUBLISH_SILENCE_TIMEOUT;
 use crate::post::{Body, Loss, MAX_BODY, Message};
-use crate::registry::{NameWatch, Registered, Selection};
+use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Consent, MEMBER_SEPARATOR};
 
@@ -29,7 +29,7 @@ impl Names {
     ///
     /// No other node is consulted, and joining twice creates two members. Only members that joined
     /// with [`Names::join_process`] receive the group's messages. Each member is a name under
-    /// `GROUP/~`, so it also appears in lookups, counts and watches of all names.
+    /// `GROUP/~`, so it also appears in lookups, counts and streams of all names.
     ///
     /// # Errors
     /// See [`RegisterNameError`]. The length limit of a group's name is 40 bytes lower than that of
@@ -81,12 +81,6 @@ impl Names {
         let mut members = self.members(group);
         members.retain(|member| member.session() == self.me());
         members
-    }
-
-    /// Streams future joins and departures of the group's members, with their reasons, as
-    /// [`Names::watch`] does. To keep a list of the members, use [`Names::follow_group`] instead.
-    pub fn watch_group(&self, group: &str) -> NameWatch {
-        NameWatch::new(self.directory().clone(), Selection::group(group))
     }
 
     /// Returns the sorted names of all groups that have a member.

@@ -22,7 +22,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::error::NodeClosed;
 use crate::node::shared::names::{Granted, NotGranted, Wish};
 use crate::post::Office;
-use crate::registry::{Directory, NameWatch, Registered, Selection};
+use crate::registry::{Directory, Registered};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
 use crate::rules::limits::Copied;
@@ -100,9 +100,6 @@ impl Names {
     /// replace a name, the later one by the nodes' wall clocks keeps it. A function given to
     /// [`Names::resolve_conflicts`] is not asked. `lock` and `join` replace nobody. Names and
     /// locks share one namespace, so a registration also takes a lock of the same name.
-    ///
-    /// While a node of 0.4.0 or older is in the cluster, the handle's registrations fail with
-    /// [`RegisterNameError::OlderRelease`].
     ///
     /// ```no_run
     /// # async fn example(names: handover::Names) -> handover::Result<()> {
@@ -275,8 +272,7 @@ impl Names {
         refusals: &mut Vec<RegisterNameError>,
     ) -> Result<(), RegisterNameError> {
         let mut granted = answer.map_err(|refusal| match refusal {
-            NotGranted::Joining => RegisterNameError::NotReady,
-            NotGranted::OlderRelease(node) => RegisterNameError::OlderRelease { node },
+            NotGranted::Joining | NotGranted::OlderRelease(_) => RegisterNameError::NotReady,
         })?;
         if !granted.is_in(&self.directory) {
             // The scope was left, and joined again by others.
@@ -343,22 +339,6 @@ impl Names {
     /// Returns the number of registered names, including members of groups ([`Names::join`]).
     pub fn count(&self) -> usize {
         self.directory().index.held_count()
-    }
-
-    /// Streams future changes of the names that start with `prefix`. The stream ends when the node
-    /// closes. To keep a list of the holders, use [`Names::follow`] instead.
-    ///
-    /// Each change of a name is reported once, in order. Changes on another node can be coalesced
-    /// if they happen in quick succession or while that node is disconnected. The stream then
-    /// reports only the last change, and may omit a name that was held only briefly.
-    ///
-    /// A reader that falls behind by more than
-    /// [`NodeBuilder::event_backlog`](crate::NodeBuilder::event_backlog) events receives
-    /// [`NameEvent::Lagged`](crate::NameEvent::Lagged) with a snapshot of the current names. Every
-    /// change is compared with the prefix of every watch, so share one watch rather than creating
-    /// thousands.
-    pub fn watch(&self, prefix: impl Into<String>) -> NameWatch {
-        NameWatch::new(self.directory().clone(), Selection::prefix(prefix))
     }
 
     /// Waits until `peers` other nodes know all the names that this node currently holds. The wait
@@ -608,16 +588,6 @@ pub enum RegisterNameError {
     Unanswered {
         /// The requested name.
         name: Name,
-    },
-    /// A registration of [`Names::replacing`] needs release 0.5.0 or later on all nodes.
-    #[error(
-        "{node} runs a release of handover that cannot replace a name's holder: use a plain \
-         registration until all nodes are upgraded"
-    )]
-    #[non_exhaustive]
-    OlderRelease {
-        /// A node with an older release.
-        node: NodeId,
     },
     /// This node has reached `max_registrations`.
     #[error(
