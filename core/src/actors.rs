@@ -14,7 +14,7 @@ pub const fn max_names_for_actors(max_names: usize) -> usize {
 }
 
 impl Claim {
-    /// Whether this is the end of a deleted actor. It has expired at once, so that the name is free for every release.
+    /// Whether this is the end of a deleted actor. It has expired at once, so that the name is free.
     pub(crate) fn is_deletion(&self) -> bool {
         self.phase == Phase::Finished && self.output_expired && self.note == DELETED_NOTE
     }

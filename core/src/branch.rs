@@ -70,10 +70,10 @@ pub struct RunStart {
     /// When the run's first step began, or the first after its last retry, in Unix milliseconds.
     #[serde(rename = "t")]
     pub unix_ms: u64,
-    /// The run has been retried after a failure. Releases up to 0.4.0 give such a run no time limit.
+    /// The run has been retried after a failure.
     #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
     pub was_retried: bool,
-    /// Set once the last retry has restarted the clock. 0.4.0 drops it, so the clock restarts once more.
+    /// Set once the last retry has restarted the clock.
     #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<ClockRestart>,
 }
@@ -142,7 +142,7 @@ pub struct Wait {
     /// The failed attempts in a row, if the wait is a backoff.
     #[serde(rename = "f", default, skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// The wait follows an error. Releases before 0.3.0 set only `failures`.
+    /// The wait follows an error. Checkpoints from before 0.3.0 have only `failures`.
     #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backoff: bool,
 }
@@ -213,7 +213,7 @@ pub struct TrailStep {
     pub retries: u32,
     #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
     pub has_failed: bool,
-    /// The type of the call. Nodes of 0.2.0 drop this field and the following ones.
+    /// The type of the call.
     #[serde(rename = "k", skip_serializing_if = "CallKind::is_step")]
     pub kind: CallKind,
     /// The call reached its deadline, and the flow treats that as a normal outcome.
@@ -270,50 +270,49 @@ pub struct Header {
     /// xxh3-128 of the state.
     pub hash: u128,
     pub progress: Option<Progress>,
-    /// When the run began. `None` if a node of 0.1.0 wrote or copied the header, so use [`Header::run_start`].
+    /// When the run began. `None` in a header that 0.1.0 has stored, so use [`Header::run_start`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<RunStart>,
-    /// The wait before the next step. A node of 0.1.0 drops it.
+    /// The wait before the next step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<Wait>,
     /// The `Step::Wait` during which the run failed. A retry skips this wait, but it continues if a higher claim
-    /// overrides the failure (Rule 9). A node of 0.2.0 or older drops this field.
+    /// overrides the failure (Rule 9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_wait: Option<Wait>,
-    /// The signals that the state has read or waits for. A node of 0.1.0 drops them.
+    /// The signals that the state has read or waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signals: Option<Arc<SignalMarks>>,
-    /// A flow's last steps. A node of 0.1.0 drops them.
+    /// A flow's last steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trail: Option<Arc<Trail>>,
-    /// The children whose failures the task has handled. Set once the run has started a child. A node of 0.2.0 or older
-    /// drops it.
+    /// The children whose failures the task has handled. Set once the run has started a child.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Arc<HandledKeys>>,
-    /// A four-byte hash of each handled child's key that does not fit into `children`. A node of 0.3.0 or older drops
-    /// this field; if `children` is full, every child then counts as handled.
+    /// A four-byte hash of each handled child's key that does not fit into `children`. If a stored header lacks
+    /// this field and `children` is full, every child counts as handled.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
         deserialize_with = "limits::optional_bytes::<_, { HandledKeys::MAX_MORE_BYTES }>"
     )]
     pub more_handled: Option<Bytes>,
-    /// The error after which the run undoes its work. A node of 0.2.0 or older drops it.
+    /// The error after which the run undoes its work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FinalFailure>,
-    /// The task's call keys and events, unless those are appended to the state. A node of 0.2.0 or older drops them.
+    /// The task's call keys and events, unless those are appended to the state.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
         deserialize_with = "limits::optional_bytes::<_, { Header::MAX_ATTACHMENT }>"
     )]
     pub attachment: Option<Bytes>,
-    /// The writer's build declares the task (Rule 49). A node of 0.4.0 or older drops it.
+    /// The writer's build declares the task (Rule 49).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared: Option<DeclaredMark>,
 }
 
-/// Ignores the fields that older releases drop, so that a copy made by such a release still equals the original.
+/// Ignores the fields that older releases drop, so that a copy which such a release has stored still equals the original.
 impl PartialEq for Header {
     fn eq(&self, other: &Self) -> bool {
         let Self {

@@ -184,18 +184,17 @@ pub struct Claim<P = Phase> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "cut")]
     pub interrupted_step: Option<InterruptedStep>,
-    /// The builds that could not read the run's state or args. Each new owner copies this field. Older builds drop it,
-    /// and the task may then be offered to such a build once more.
+    /// The builds that could not read the run's state or args. Each new owner copies this field.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub unreadable_by: Option<Box<UnreadableBy>>,
-    /// The failed attempts since the task last made progress. Older builds drop this field, and count from zero.
+    /// The failed attempts since the task last made progress.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
     pub failed_attempts: Option<Box<FailedAttempts>>,
     /// The epoch of the run's last failure that was retried. `Failed` claims up to this epoch no longer end the run,
-    /// even if gossip still carries them. Each new owner copies this field; older builds drop it.
+    /// even if gossip still carries them. Each new owner copies this field.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub retried_epoch: Option<Epoch>,
-    /// Only a build that declares the task may run it (Rule 49). Each new owner copies this field; older builds drop it.
+    /// Only a build that declares the task may run it (Rule 49). Each new owner copies this field.
     #[serde(rename = "de", default, skip_serializing_if = "is_default")]
     pub is_declared: bool,
 }
@@ -208,7 +207,7 @@ pub struct FailedAttempts {
     /// The nodes on which the task failed, and which should not try it again.
     #[serde(rename = "n", deserialize_with = "limits::list::<_, _, { limits::PER_NAME }>")]
     pub nodes: Vec<NodeId>,
-    /// The delay before the next attempt. Releases before 0.3.0 drop it.
+    /// The delay before the next attempt.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<RetryDelay>,
 }
@@ -503,12 +502,12 @@ pub struct Spec {
     /// The nodes that may run the task. `None` allows all.
     #[serde(rename = "o", default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Box<Nodes>>,
-    /// Optional details, such as the run's key and trace. A node of 0.1.0 drops them.
+    /// Optional details, such as the run's key and trace.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Box<RunContext>>,
 }
 
-/// Details of a run that older nodes may drop without harm to the run.
+/// Details of a run that it can do without.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunContext {
     /// The key with which the run was enqueued.
@@ -517,19 +516,19 @@ pub struct RunContext {
     /// The span that requested the run.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceContext>,
-    /// The concurrency limit of `key`, kept so that a retry through the task `handover.queue` obeys it. 0.2.0 drops it.
+    /// The concurrency limit of `key`, kept so that a retry through the task `handover.queue` obeys it.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub key_limit: Option<u32>,
-    /// The priority that the run had in `handover.queue`, kept for an import into an external store. 0.3.0 drops it.
+    /// The priority that the run had in `handover.queue`, kept for an import into an external store.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
-    /// The concurrency limit of the fan-out that started this child, kept for a retry. 0.3.0 drops it.
+    /// The concurrency limit of the fan-out that started this child, kept for a retry.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub fan_out_limit: Option<u32>,
-    /// The session that was granted the run's row, and that the external store then evicted. 0.3.0 drops it.
+    /// The session that was granted the run's row, and that the external store then evicted.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub abandoned_by: Option<Box<SessionId>>,
-    /// The run that this one has replaced in a ledger's row. 0.3.0 drops it.
+    /// The run that this one has replaced in a ledger's row.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub replaced_run: Option<Uuid>,
     /// Set only in a call that starts a run on this node. It never travels.
@@ -639,7 +638,7 @@ pub enum RunCommand {
     /// End the run. This overrides every pause and resume.
     #[serde(rename = "c")]
     Cancel,
-    /// Undo the run's work, and then end it. Older releases lack this command and the next two, so they are encoded as
+    /// Undo the run's work, and then end it. This command and the next two have no codes of their own, and are encoded as
     /// `Run` or `Cancel`: see [`crate::undo`].
     #[serde(skip)]
     Undo,
@@ -672,7 +671,7 @@ pub struct DesiredState {
     /// This command and earlier ones, for operators. Empty if the external store's ledger has them.
     #[serde(rename = "l", default, skip_serializing_if = "CommandLog::is_empty")]
     pub log: CommandLog,
-    /// The run's pauses up to this command. A node of 0.2.0 or older drops them.
+    /// The run's pauses up to this command.
     #[serde(rename = "p", default, skip_serializing_if = "RunPauses::is_empty")]
     pub pauses: RunPauses,
     /// The error that has caused an undo, so that any copy of the run ends with it.

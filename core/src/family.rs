@@ -1,5 +1,5 @@
 //! The names of child tasks: `PARENT~RUN/KEY`. The name alone identifies the parent, so the relation needs no field in
-//! gossip or on disk, and even nodes of 0.1.0 preserve it.
+//! gossip or on disk.
 
 use serde::{Deserialize, Serialize};
 

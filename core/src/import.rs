@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
 pub enum ImportStage {
-    /// The node's release publishes no stage that this build knows, or its external store has no ledger.
+    /// The node has published no stage that this build knows.
     #[default]
     Unknown = 0,
     /// The node has no external store.

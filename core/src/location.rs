@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{HostName, Zone};
 use crate::record::NodeRecord;
 
-/// A node's failure domains. Releases before 0.3.0 publish none.
+/// A node's failure domains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Location {

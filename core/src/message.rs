@@ -38,26 +38,24 @@ pub enum Message {
     State {
         #[serde(deserialize_with = "later::known")]
         state: NodeState,
-        /// The version of the datagram header with this state, because an older datagram may arrive later. Builds that
-        /// do not number their headers send 0.
+        /// The version of the datagram header with this state, because an older datagram may arrive later.
         #[serde(default)]
         version: u64,
-        /// The sender's tasks whose code did not stop on request, each with its epoch. Older builds omit this field.
+        /// The sender's tasks whose code did not stop on request, each with its epoch.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
             deserialize_with = "limits::rows::<_, _, { limits::PER_MESSAGE }>"
         )]
         unstoppable: Vec<(Name, Epoch)>,
-        /// The sender's tasks that block its runtime. If the process dies, its other tasks are not blamed. Older builds
-        /// omit this field.
+        /// The sender's tasks that block its runtime. If the process dies, its other tasks are not blamed.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
             deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>"
         )]
         blocking: Vec<Name>,
-        /// The sender is overloaded, and answers late (Rule 37). Releases before 0.3.0 ignore this.
+        /// The sender is overloaded, and answers late (Rule 37).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         overloaded: bool,
     },
@@ -162,7 +160,7 @@ pub enum Message {
         header: Header,
         #[serde(deserialize_with = "limits::bytes::<_, _, { limits::STATE }>")]
         state: Bytes,
-        /// In a repeated message, how long the task has been in its current step. Older builds omit this field.
+        /// In a repeated message, how long the task has been in its current step.
         #[serde(default, skip_serializing_if = "Duration::is_zero")]
         #[serde(rename = "in_step")]
         time_in_step: Duration,
@@ -183,7 +181,7 @@ pub enum Message {
         /// The header of the source's final checkpoint. `None` if the task never committed.
         #[serde(rename = "sealed")]
         final_checkpoint: Option<Header>,
-        /// The other replicas that have the final checkpoint. Releases before 0.3.0 ignore this, and copy it again.
+        /// The other replicas that have the final checkpoint.
         #[serde(
             default,
             skip_serializing_if = "Vec::is_empty",
@@ -229,8 +227,7 @@ pub enum Message {
         /// The output, if the run finished.
         #[serde(deserialize_with = "limits::optional_bytes::<_, { limits::OUTPUT }>")]
         output: Option<Bytes>,
-        /// The last state of a failed run, if it exceeds the limit for outputs. Older builds keep the end without this
-        /// state.
+        /// The last state of a failed run, if it exceeds the limit for outputs.
         #[serde(
             default,
             skip_serializing_if = "Option::is_none",
@@ -285,7 +282,7 @@ pub enum Message {
         #[serde(rename = "offers")]
         runs: Vec<(Name, RunId, Option<Position>)>,
     },
-    /// The sender's status for a stop or restart of all nodes (Rule 14). Sent only to nodes with `Feature::Restarts`.
+    /// The sender's status for a stop or restart of all nodes (Rule 14).
     Restart {
         /// Replaces the sender's last status.
         status: Box<RestartStatus>,
@@ -300,8 +297,7 @@ pub enum Message {
         /// `None` if neither node has a roster.
         roster: Option<RosterReport>,
     },
-    /// Asks the recipient to keep only a short record (a tombstone) of each of these runs (Rule 32). This message and
-    /// the next three go only to nodes that support `Feature::Retirement`.
+    /// Asks the recipient to keep only a short record (a tombstone) of each of these runs (Rule 32).
     Retired {
         #[serde(deserialize_with = "limits::list::<_, _, { limits::PER_MESSAGE }>")]
         tombstones: Vec<Tombstone>,
@@ -368,12 +364,7 @@ impl Message {
     /// The feature that a node needs in order to receive or relay this message.
     pub(crate) const fn needed_feature(&self) -> Option<Feature> {
         match self {
-            Self::Restart { .. } => Some(Feature::Restarts),
             Self::AskRoster { .. } | Self::Roster { .. } => Some(Feature::Rosters),
-            Self::Retired { .. }
-            | Self::ArchiveOffer
-            | Self::ArchivePull { .. }
-            | Self::ArchivePage { .. } => Some(Feature::Retirement),
             _ => None,
         }
     }

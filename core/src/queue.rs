@@ -65,7 +65,7 @@ impl QueuedTask {
     }
 
     /// Marks a task that was accepted because its name seemed to have no run. If a retained run
-    /// turns up after all, the task does not start. Older releases ignore the mark.
+    /// turns up after all, the task does not start.
     pub const fn mark_as_first_run(&mut self) {
         self.spec.run.number = 2;
     }

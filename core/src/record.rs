@@ -115,7 +115,7 @@ pub struct NodeRecord {
     /// The nonce of the node's previous session. Holding the data directory's lock proves that it has ended (Rule 6).
     #[serde(rename = "succeeds")]
     pub predecessor: Option<Uuid>,
-    /// Whether the node saves its checkpoints on a disk. `None` for builds that do not publish this.
+    /// Whether the node saves its checkpoints on a disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durable: Option<bool>,
     /// The digest of the node's configured voters. A node with a different digest does not count as a voter (Rule 11).
@@ -136,31 +136,26 @@ pub struct NodeRecord {
     /// The tasks that this build declares (Rule 49).
     #[serde(default, skip_serializing_if = "DeclaredNames::is_empty")]
     pub declared: DeclaredNames,
-    /// This flag and the following ones announce features. Read them with [`NodeRecord::supports`].
+    /// Always set, like the flags up to `orders_holders`: 0.5.0 withholds a feature from a peer that lacks its flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inspects: bool,
-    /// Announces all features that 0.2.0 added.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retires: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_commands: bool,
-    /// Announces that the node reports the last run of a name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tells_runs: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub applies_deltas: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dismisses: bool,
-    /// Announces that the node reports lost peers, and accepts their dismissal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reports_lost: bool,
-    /// Announces that, after a full stop, the node waits for the nodes that stopped last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_restarts: bool,
-    /// Announces keyed calls, events and large messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves: bool,
-    /// Announces fair locks with fixed tokens, registrations that replace a holder, and the deletion of actors.
+    /// A node does not start beside a peer that lacks this flag (Rule 44).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub orders_holders: bool,
     /// Announces that the node tells its peers which members it counts (Rule 51).

@@ -1,7 +1,7 @@
 //! How a run's undo shows in its checkpoints, its error and its commands (Rule 39).
 //!
-//! Older releases drop unknown fields when they pass a record on. So the undo is encoded in fields that they know: the
-//! state version, the error text and the command's version.
+//! The undo has no fields of its own, on disk or on the wire. It is encoded in the state version, the error text and the
+//! command's version.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::claim::{Claim, DesiredState, RunCommand};
 use crate::limits;
 use crate::record::Versions;
 
-/// How far a run is with undoing its work. Each stage has a reserved state version, which no older
-/// build reads.
+/// How far a run is with undoing its work. Each stage has a reserved state version, which no task's own
+/// state has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UndoStage {
@@ -137,13 +137,13 @@ impl RunCommand {
     }
 }
 
-/// The low bits of an encoded version that hold its value. The high bits mark a command that older releases lack.
+/// The low bits of an encoded version that hold its value. The high bits mark a command of `LEGACY_ENCODINGS`.
 const VERSION_BITS: u32 = 52;
 
-/// Each command that older releases lack, the high bits that mark it in the version, and the command sent instead.
+/// Each command without a code of its own, the high bits that mark it in the version, and the command written instead.
 ///
-/// An older node ends any run whose cancel it sees. So an undo is encoded as `Run` for the run with the next lower
-/// uuid, which ranks higher (Rule 9). On an older node, that record replaces the cancel, and applies to no real run.
+/// An undo is encoded as `Run` for the run with the next lower uuid. Stored commands have this form, and 0.5.0 reads no
+/// other.
 const LEGACY_ENCODINGS: [(RunCommand, u64, RunCommand); 3] = [
     (RunCommand::Undo, 0x7A1, RunCommand::Run),
     (RunCommand::RetryUndo, 0x7A2, RunCommand::Run),
@@ -151,7 +151,7 @@ const LEGACY_ENCODINGS: [(RunCommand, u64, RunCommand); 3] = [
 ];
 
 impl DesiredState {
-    /// The form in which the command is sent and stored, if older releases lack the command.
+    /// The form in which the command is sent and stored, if it has no code of its own.
     fn to_legacy(&self) -> Option<Self> {
         let (_, mark, command) = LEGACY_ENCODINGS.into_iter().find(|it| it.0 == self.command)?;
         let version = (mark << VERSION_BITS) | self.version.min((1 << VERSION_BITS) - 1);
@@ -214,7 +214,7 @@ mod tests {
         }
 
         #[test]
-        fn on_an_older_node_an_undo_replaces_every_cancel_of_its_run_and_none_of_the_next(
+        fn an_encoded_undo_ranks_above_every_cancel_of_its_run_and_below_those_of_the_next(
             uuid in 1..u128::MAX, version: u64,
         ) {
             let undo = desired(uuid, 1, RunCommand::Undo).to_legacy().unwrap();

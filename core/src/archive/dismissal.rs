@@ -1,7 +1,7 @@
 //! The record that an operator has dismissed a failure, in a cluster without a ledger.
 //!
 //! A dismissal is a tombstone without a body, under a name derived from the failure. So it reaches every node and disk
-//! as any tombstone does, even through release 0.2.0. A failure after a retry has a higher epoch, and so another name.
+//! as any tombstone does. A failure after a retry has a higher epoch, and so another name.
 //!
 //! Other releases read this too: never change how the name is derived.
 

@@ -70,8 +70,7 @@ use task::Task;
 use tasks::Tasks;
 
 use super::claim::Spec;
-use super::compat::Feature;
-use super::ids::{Kind, Name, NodeId, SessionId};
+use super::ids::{Kind, Name, SessionId};
 use super::io::{Action, Event, FenceDeadlines, Gone, Notice, Now};
 use super::message::Message;
 use super::mode::Mode;
@@ -196,11 +195,6 @@ impl Machine {
         .into_iter()
         .flatten()
         .fold(tick, Time::min)
-    }
-
-    /// Returns a live peer whose version of this library lacks `feature`, if there is one.
-    pub fn node_lacking(&self, feature: Feature) -> Option<NodeId> {
-        self.env.members.peer_lacking(feature).map(|session| session.node.clone())
     }
 
     /// Records that `by` has relayed a message from `writer`, so that replies take the same route.

@@ -1,9 +1,8 @@
 //! Describes membership to the registrars of names (Rule 27).
 
 use super::Machine;
-use crate::compat::Feature;
 use crate::mode::Mode;
-use crate::names::{ClusterView, LockConsent, Order, PeerView};
+use crate::names::{ClusterView, LockConsent, PeerView};
 use crate::record::NodeState;
 
 impl Machine {
@@ -18,7 +17,7 @@ impl Machine {
             members.iter().filter(|(_, peer)| peer.gone.is_none()).map(|(session, peer)| {
                 let view = PeerView {
                     echoed_at: peer.last_echoed_at.filter(|_| peer.state != NodeState::Leaving),
-                    has_lock_queues: peer.supports(Feature::LockQueues),
+                    has_node_record: peer.has_record(),
                     is_one_way: members.receives_nothing(self.env.now.at, peer)
                         && self.relay_to(session).is_none(),
                 };
@@ -30,10 +29,6 @@ impl Machine {
                 Mode::Lonely => LockConsent::OnePeer,
                 Mode::Quorum => LockConsent::Majority(config.voters.clone()),
                 _ => LockConsent::Anybody,
-            },
-            order: match members.peer_lacking(Feature::HolderKinds) {
-                Some(_) => Order::Earliest,
-                None => Order::ByKind,
             },
             bars_locks: self.bars_locks(),
         }

@@ -13,7 +13,6 @@ use super::publish::CLAIMS_PER_MESSAGE;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::claim::{Phase, Spec};
-use crate::compat::Feature;
 use crate::ids::Name;
 use crate::io::{Action, Notice};
 use crate::record::NodeState;
@@ -107,9 +106,10 @@ impl Task {
 }
 
 impl Env {
-    /// Whether runs may stay out of gossip. Watchers on a node with an older release would miss them.
+    /// Whether runs may stay out of gossip. A peer gets no tombstones until its record has arrived, so its
+    /// watchers would miss them.
     fn allows_quiet_runs(&self) -> bool {
-        self.members.all_support(Feature::QuietRuns)
+        self.members.has_all_records()
     }
 }
 

@@ -1,15 +1,14 @@
 //! Keeps the `NameIndex` in step with the tables, and resolves conflicts between the holders of one name (Rule 27).
-//! `Order` gives the winner. Among plain registrations, a resolver can overrule it. A loser asks the winner to confirm
-//! before releasing, unless it was replaced. For a lock's holder, see `locks.rs`.
+//! `Record::precedence` gives the winner. Among plain registrations, a resolver can overrule it. A loser asks the winner
+//! to confirm before releasing, unless it was replaced. For a lock's holder, see `locks.rs`.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use super::io::{Action, Change, ChangeCause};
 use super::message::{Message, take_batch};
-use super::record::{Holder, Kind, Order, Reachability, Record};
+use super::record::{Holder, Kind, Reachability, Record};
 use super::registrar::Registrar;
 use super::table::Release;
 use crate::ids::{Name, SessionId};
@@ -74,22 +73,9 @@ impl Registrar {
     pub(super) fn on_replaced(&mut self, name: &Name, replaced_at: u64) {
         let is_replaced =
             |mine: Arc<Record>| mine.kind != Kind::Lock && mine.registered_at < replaced_at;
-        if self.view.order == Order::ByKind
-            && self.record_of(&self.me, name).is_some_and(is_replaced)
-        {
+        if self.record_of(&self.me, name).is_some_and(is_replaced) {
             self.release_own(name, ChangeCause::ByHolder);
         }
-    }
-
-    /// Chooses the winner of each conflict again, after the order has changed.
-    pub(super) fn reorder_conflicts(&mut self) {
-        for name in self.rivals.keys().cloned().collect::<Vec<_>>() {
-            self.set_holders(&name, self.holders(&name), ChangeCause::ByHolder);
-        }
-    }
-
-    fn cmp_precedence(&self, a: &Record, b: &Record) -> Ordering {
-        a.precedence(self.view.order).cmp(&b.precedence(self.view.order))
     }
 
     /// Removes one record from the `NameIndex` or from the name's rivals, and notifies the watchers.
@@ -106,7 +92,7 @@ impl Registrar {
         let mut all = self.holders(name);
         all.retain(|other| !Arc::ptr_eq(other, record));
         if why == ChangeCause::Conflict {
-            let kept = all.iter().min_by(|a, b| self.cmp_precedence(a, b)).cloned();
+            let kept = all.iter().min_by(|a, b| a.precedence().cmp(&b.precedence())).cloned();
             if let Some(rivals) = self.rivals.get_mut(name) {
                 (rivals.reported, rivals.interim_winner) = (kept.clone(), None);
             }
@@ -118,7 +104,8 @@ impl Registrar {
     /// Returns the winning record of a name, among the holders that are not gone.
     pub(super) fn winner(&self, name: &Name) -> Option<Arc<Record>> {
         let listed = self.index.get_even_if_gone(name)?;
-        let first = || self.holders(name).into_iter().min_by(|a, b| self.cmp_precedence(a, b));
+        let first =
+            || self.holders(name).into_iter().min_by(|a, b| a.precedence().cmp(&b.precedence()));
         if listed.holder.is_gone() { first() } else { Some(listed) }
     }
 
@@ -132,7 +119,7 @@ impl Registrar {
     /// Stores the holders of a name, and indexes the winner. While several plain ones are left, watchers learn only of
     /// losses.
     fn set_holders(&mut self, name: &Name, mut all: Vec<Arc<Record>>, why: ChangeCause) {
-        all.sort_by(|a, b| self.cmp_precedence(a, b));
+        all.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
         let mine = all.iter().find(|record| Arc::ptr_eq(&record.holder, &self.me)).cloned();
         let before = self.rivals.remove(name);
         let (mut reported, mut interim_winner) = match before {
@@ -163,7 +150,7 @@ impl Registrar {
             }
             match first.filter(|first| reported.as_ref().is_none_or(|t| !Arc::ptr_eq(t, first))) {
                 // No resolver overrules this winner, and the loser may be unreachable for long.
-                Some(winner) if winner.ranked_as(self.view.order) != Kind::Plain => {
+                Some(winner) if winner.kind != Kind::Plain => {
                     let before = reported.replace(Arc::clone(&winner));
                     self.notify(before, Some(winner), ChangeCause::ByHolder);
                     interim_winner = None;
@@ -254,7 +241,7 @@ impl Registrar {
                 }
                 continue;
             }
-            if winning.ranked_as(self.view.order) == Kind::Replacing {
+            if winning.kind == Kind::Replacing {
                 lost.push((name.clone(), ChangeCause::ByHolder));
                 continue;
             }
@@ -303,7 +290,7 @@ impl Registrar {
             else {
                 continue;
             };
-            let is_plain = mine.ranked_as(self.view.order) == Kind::Plain;
+            let is_plain = mine.kind == Kind::Plain;
             let Some(Resolver(keeps)) = self.resolver.as_ref().filter(|_| is_plain) else {
                 kept.push(name);
                 continue;

@@ -1,11 +1,11 @@
 //! The locks that this node holds. A lock's epoch never rises, because a holder that has stalled between a read and a
 //! write could then overwrite its successor's work. Instead, a holder loses the lock when it learns of a successor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::io::{Action, ChangeCause};
 use super::message::{MAX_NAMES, Message, take_batch};
-use super::record::{Kind, Meta, Order, Record};
+use super::record::{Kind, Meta, Record};
 use super::registrar::Registrar;
 use crate::ids::{Name, SessionId};
 use crate::lease::Epoch;
@@ -13,7 +13,7 @@ use crate::planted::{Bug, planted};
 
 #[derive(Debug, Default)]
 pub(super) struct Locks {
-    held: BTreeMap<Name, HeldLock>,
+    held: BTreeSet<Name>,
     /// For each lock whose holder was declared dead, its latest known holder. The dead one may return, and tables do
     /// not remember a successor that has departed too. Only the `MAX_NAMES` newest entries are kept.
     successors: BTreeMap<Name, Successor>,
@@ -25,12 +25,6 @@ struct Successor {
     session: SessionId,
     /// The time of the acquisition, or of the holder's death if that is later.
     noted_at: u64,
-}
-
-#[derive(Debug)]
-struct HeldLock {
-    /// Another session has acquired the lock too, but `Order::Earliest` leaves it to this one.
-    is_overtaken: bool,
 }
 
 impl Locks {
@@ -88,51 +82,30 @@ impl Registrar {
         self.cached_epoch = None;
         let epoch = self.next_epoch();
         let kind = if planted(Bug::LockTokenRises) { Kind::Plain } else { Kind::Lock };
-        let lock = HeldLock { is_overtaken: false };
-        self.locks.held.insert(name.clone(), lock);
+        self.locks.held.insert(name.clone());
         self.put_own(name, kind, registered_at, epoch, Meta::default());
         registered_at
     }
 
-    /// Ends this node's lock of a name if `by` has held the name under an epoch at least as high. `is_over` says that
-    /// `by` has released it voluntarily, so that there is no conflict for the order to decide.
-    pub(super) fn on_other_holder(
-        &mut self,
-        name: &Name,
-        epoch: Epoch,
-        by: &SessionId,
-        is_over: bool,
-    ) {
+    /// Ends this node's lock of a name if `by` has held the name under an epoch at least as high.
+    pub(super) fn on_other_holder(&mut self, name: &Name, epoch: Epoch, by: &SessionId) {
         self.locks.note_holder(name, epoch, by);
-        if !self.locks.held.contains_key(name) || *by == self.me.session {
+        if !self.locks.held.contains(name) || *by == self.me.session {
             return;
         }
         let mine = self.record_of(&self.me, name);
         let Some(lock) = mine.filter(|mine| mine.kind == Kind::Lock && mine.epoch <= epoch) else {
             return;
         };
-        let held = self.locks.held.get_mut(name);
-        if held.is_some_and(|held| !std::mem::replace(&mut held.is_overtaken, true)) {
-            self.emit(Action::LockTaken { lock, by: by.clone(), at: epoch.0 });
-        }
-        if is_over || self.view.order == Order::ByKind {
-            self.release_own(name, ChangeCause::Conflict);
-        }
-    }
-
-    pub(super) fn release_overtaken_locks(&mut self) {
-        self.release_locks(|lock| lock.is_overtaken, ChangeCause::Conflict);
+        self.emit(Action::LockTaken { lock, by: by.clone(), at: epoch.0 });
+        self.release_own(name, ChangeCause::Conflict);
     }
 
     pub(super) fn release_barred_locks(&mut self) {
-        let is_barred = self.view.bars_locks;
-        self.release_locks(|_| is_barred, ChangeCause::ByHolder);
-    }
-
-    fn release_locks(&mut self, choose: impl Fn(&HeldLock) -> bool, why: ChangeCause) {
-        let chosen = self.locks.held.iter().filter(|(_, lock)| choose(lock));
-        for name in chosen.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.release_own(&name, why);
+        if self.view.bars_locks {
+            for name in self.locks.held.clone() {
+                self.release_own(&name, ChangeCause::ByHolder);
+            }
         }
     }
 
@@ -151,7 +124,7 @@ impl Registrar {
     pub(super) fn on_successors(&mut self, locks: Vec<(Name, u64, SessionId)>) {
         for (name, epoch, by) in locks {
             self.learn_time(epoch);
-            self.on_other_holder(&name, Epoch(epoch), &by, false);
+            self.on_other_holder(&name, Epoch(epoch), &by);
             // Keep it too, so that the knowledge outlasts a deploy of the nodes that saw the death.
             self.locks.add_successor(name, Epoch(epoch), &by, epoch);
         }
@@ -160,16 +133,9 @@ impl Registrar {
 
     /// Handles `Event::Confirm`.
     pub(super) fn confirm(&mut self, call: u64, name: Name) {
-        match self.locks.held.contains_key(&name) {
+        match self.locks.held.contains(&name) {
             true => self.ask_for_successors(call, name),
-            false => self.end_confirmation(call, &name),
+            false => self.emit(Action::WaitEnded { call }),
         }
-    }
-
-    pub(super) fn end_confirmation(&mut self, call: u64, name: &Name) {
-        if self.locks.held.get(name).is_some_and(|lock| lock.is_overtaken) {
-            self.release_own(name, ChangeCause::Conflict);
-        }
-        self.emit(Action::WaitEnded { call });
     }
 }

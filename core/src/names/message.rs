@@ -119,14 +119,14 @@ pub enum Message {
         #[serde(deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]
         names: Vec<Name>,
     },
-    /// Announces the sender's waiters. Only peers with `Feature::LockQueues` are sent it.
+    /// Announces the sender's waiters.
     #[serde(rename = "l")]
     Waiting {
         /// Each lock, the arrival time of its longest waiter, and the number of waiters, which is 0 if none is left.
         #[serde(deserialize_with = "limits::rows::<_, _, { MAX_NAMES }>")]
         locks: Vec<(Name, u64, u32)>,
     },
-    /// Lists locks whose holders were declared dead. Only peers with `Feature::LockQueues` are sent it.
+    /// Lists locks whose holders were declared dead.
     #[serde(rename = "s")]
     Successors {
         /// Each lock, with the highest epoch under which it is known to have been held, and that holder.
@@ -135,8 +135,8 @@ pub enum Message {
     },
 }
 
-/// The ascending sequence numbers of a delta's entries that are not `Kind::Plain`. The first release cannot read a
-/// longer [`Change`].
+/// The ascending sequence numbers of a delta's entries that are not `Kind::Plain`. They are listed apart,
+/// because a [`Change`] is a tuple, which cannot grow.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Kinds {
     #[serde(rename = "l", deserialize_with = "limits::list::<_, _, { MAX_NAMES }>")]

@@ -53,7 +53,6 @@ pub use index::{MEMBER_SEPARATOR, NameIndex};
 pub use io::{Action, Change, ChangeCause, Consent, Event, Refusal, RegistrarTiming};
 pub use message::WireRecord;
 pub use message::{Change as Written, Kinds, MAX_NAMES, Message};
-pub(crate) use record::Order;
 pub use record::{Kind, Meta, Reachability, Record};
 pub use registrar::{MAX_TURN_INTERVAL, Registrar};
 pub use view::ClusterView;

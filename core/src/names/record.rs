@@ -97,23 +97,13 @@ pub struct Record {
     pub kind: Kind,
 }
 
-/// How a name was registered. The records of releases before 0.5.0 are all `Plain`.
+/// How a name was registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Plain,
     Lock,
     /// The registration takes the name from its present holder.
     Replacing,
-}
-
-/// Which of several holders keeps a name. All nodes must use the same order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Order {
-    /// The latest lock or replacing registration, and without one the earliest plain one.
-    #[default]
-    ByKind,
-    /// The earliest registration of any kind, while some peer lacks `Feature::HolderKinds`.
-    Earliest,
 }
 
 /// The encoded metadata of a registration. Only 16 bytes are stored inline, because most names have none.
@@ -150,20 +140,14 @@ impl<'de> Deserialize<'de> for Meta {
 }
 
 impl Record {
-    /// The key that sorts the holders of a name, the winner first. In a tie, the older session wins.
-    pub(super) fn precedence(&self, order: Order) -> (bool, u64, &SessionId) {
-        let (is_plain, rank) = match self.ranked_as(order) {
+    /// The key that sorts the holders of a name, the winner first: the latest lock or replacing registration, and without
+    /// one the earliest plain one. In a tie, the older session wins.
+    pub(super) fn precedence(&self) -> (bool, u64, &SessionId) {
+        let (is_plain, rank) = match self.kind {
             Kind::Plain => (true, self.registered_at),
             Kind::Lock => (false, u64::MAX - self.epoch.0),
             Kind::Replacing => (false, u64::MAX - self.registered_at),
         };
         (is_plain, rank, &self.holder.session)
-    }
-
-    pub(super) const fn ranked_as(&self, order: Order) -> Kind {
-        match order {
-            Order::ByKind => self.kind,
-            Order::Earliest => Kind::Plain,
-        }
     }
 }

@@ -373,10 +373,10 @@ impl Registrar {
         self.requests.on_linked(session, self.now);
     }
 
-    /// Sends `Message::Successors` over each new link, once the peer's record shows that the peer reads it.
+    /// Sends `Message::Successors` over each new link, once the peer's node record has arrived.
     fn greet_peers(&mut self) {
         let is_due = |(session, peer): &(&SessionId, &Peer)| {
-            peer.lacks_successors && self.has_lock_queues(session)
+            peer.lacks_successors && self.has_node_record(session)
         };
         let due: Vec<_> = self.peers.iter().filter(is_due).map(|(it, _)| it.clone()).collect();
         for session in due {

@@ -229,7 +229,7 @@ impl Registrar {
             Purpose::Names => self.may_register(&request.answered),
             Purpose::Locks => self.may_lock(&request.answered),
             Purpose::Successors(..) => {
-                // An older release sends no successors, so wait for its table too.
+                // Successors are listed only for dead holders. A peer's own lock is in its table, so wait for that too.
                 let mut answered = request.answered.iter().filter_map(|it| self.peers.get(it));
                 let is_behind =
                     |peer: &Peer| peer.is_linked && peer.holder.behind_since().is_some();
@@ -288,7 +288,7 @@ impl Registrar {
         let has_enough = self.has_enough_answers(&request);
         if let Purpose::Successors(call, lock) = request.purpose {
             return match has_enough {
-                true => self.end_confirmation(call, &lock),
+                true => self.emit(Action::WaitEnded { call }),
                 false => self.confirm(call, lock),
             };
         }

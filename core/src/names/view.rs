@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::record::Order;
 use super::registrar::{Peer, Registrar};
 use crate::ids::SessionId;
 use crate::io::Gone;
@@ -16,7 +15,6 @@ pub struct ClusterView {
     /// The peers that are not gone.
     pub(crate) peers: BTreeMap<SessionId, PeerView>,
     pub(crate) lock_consent: LockConsent,
-    pub(crate) order: Order,
     /// This node is joining or has fenced itself, so it holds no locks.
     pub bars_locks: bool,
 }
@@ -25,8 +23,8 @@ pub struct ClusterView {
 pub(crate) struct PeerView {
     /// When this node sent the newest datagram that the peer has echoed. `None` for a peer that is leaving.
     pub(crate) echoed_at: Option<Time>,
-    /// The peer has `Feature::LockQueues`.
-    pub(crate) has_lock_queues: bool,
+    /// The peer's node record has arrived.
+    pub(crate) has_node_record: bool,
     /// The peer sends heartbeats, but receives nothing. It could never report a release, so its names count as free.
     pub(crate) is_one_way: bool,
 }
@@ -58,10 +56,6 @@ impl Registrar {
                 self.peer(session);
             }
         }
-        if view.order != old.order {
-            self.reorder_conflicts();
-            self.release_overtaken_locks();
-        }
         if view.bars_locks != old.bars_locks {
             self.release_barred_locks();
             self.waiters.wake_all();
@@ -84,8 +78,8 @@ impl Registrar {
         self.peers.get(session).is_some_and(|peer| !peer.is_silent) || self.is_responsive(session)
     }
 
-    pub(super) fn has_lock_queues(&self, session: &SessionId) -> bool {
-        self.view.peers.get(session).is_some_and(|peer| peer.has_lock_queues)
+    pub(super) fn has_node_record(&self, session: &SessionId) -> bool {
+        self.view.peers.get(session).is_some_and(|peer| peer.has_node_record)
     }
 
     /// Whether these answers suffice for a name: a node whose peers are alive must have the answer of one.

@@ -230,7 +230,7 @@ impl Registrar {
         let mut locks = locks.into_iter().peekable();
         while locks.peek().is_some() {
             let locks = take_batch(&mut locks, |(name, ..)| name.as_str().len());
-            let to = self.peers.keys().filter(|peer| self.has_lock_queues(peer)).cloned().collect();
+            let to = self.peers.keys().filter(|peer| self.has_node_record(peer)).cloned().collect();
             self.send_all(to, Message::Waiting { locks });
         }
     }

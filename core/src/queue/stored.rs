@@ -1,8 +1,6 @@
 //! The queue's format in a checkpoint.
 //!
-//! A rollback to 0.1.0 drops the fields that 0.1.0 does not know, such as trace contexts. Priorities and follow-ups
-//! must survive that, so they are stored under reserved limit keys. 0.1.0 keeps such an entry until its run ends, and
-//! otherwise ignores it.
+//! Priorities and follow-ups have no fields of their own: every release stores them under reserved limit keys.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};

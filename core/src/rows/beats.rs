@@ -108,7 +108,7 @@ impl Beats {
             // A task in a long step writes nothing, so it would not notice that it has lost its row.
             out.push(Output::CheckGrants);
         }
-        out.push(Output::AnnounceBeat { sent_at, reachable, older_node: cluster.older_node });
+        out.push(Output::AnnounceBeat { sent_at, reachable });
         NextPoll {
             to_evict: findings.to_evict,
             must_refetch: has_failed_over || is_review_due || drains_to_unlinked,

@@ -20,8 +20,6 @@ pub struct ClaimContext {
     pub is_retry: bool,
     /// The time within which gossip stops one of two copies whose nodes reach each other.
     pub conflict_timeout: Duration,
-    /// The external store is a `Ledger`, which records why a run is paused.
-    pub has_ledger: bool,
 }
 
 /// The result of a [`Step`].
@@ -83,8 +81,8 @@ pub enum Step {
 pub enum RowNews {
     /// The given session holds the row: it has the permission to write it.
     Holder(String),
-    /// The run is paused, by a command without a version. A store without a ledger does not record the cause.
-    Paused { is_cause_known: bool },
+    /// The run is paused, by a command without a version.
+    Paused,
     /// The row has this command for the run.
     Command { run: Uuid, command: RunCommand, version: u64 },
 }
@@ -121,15 +119,12 @@ impl Claimant {
             }
             Input::Granted => Step::Run,
             Input::HeldBy { holder, is_reachable } => self.stand_by(now, holder, is_reachable),
-            Input::Paused if self.context.has_ledger => Step::ReadPause,
-            Input::Paused => standby(RowNews::Paused { is_cause_known: false }),
+            Input::Paused => Step::ReadPause,
             Input::PauseRead(None) => Step::Standby(None),
             Input::PauseRead(Some(Pause::Quarantined(why))) => Step::Park(Stuck::Quarantined(why)),
             // Park the task again. If it were only paused, operators would no longer be alerted to it.
             Input::PauseRead(Some(Pause::Parked(why))) => Step::Park(Stuck::Unsavable(why)),
-            Input::PauseRead(Some(Pause::Commanded { version: 0, .. })) => {
-                standby(RowNews::Paused { is_cause_known: true })
-            }
+            Input::PauseRead(Some(Pause::Commanded { version: 0, .. })) => standby(RowNews::Paused),
             Input::PauseRead(Some(Pause::Commanded { run, version })) => {
                 standby(RowNews::Command { run, command: RunCommand::Pause, version })
             }

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::Liveness;
 use super::placement::{Origin, Placement, PlacementResult};
 use crate::claim::{RunCommand, Spec};
-use crate::ids::{Kind, Name, NodeId, SessionId};
+use crate::ids::{Kind, Name, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
 
@@ -87,7 +87,6 @@ pub enum Output {
     AnnounceBeat {
         sent_at: Time,
         reachable: BTreeSet<String>,
-        older_node: Option<NodeId>,
     },
 }
 
@@ -145,7 +144,6 @@ pub struct KindCapacity {
     pub share: PollShare,
     /// The number of the kind's short runs that have recently ended on this node.
     pub short_ends: usize,
-    pub is_paused: bool,
     /// A worker without a link to this node has a free slot for the kind.
     pub is_shared: bool,
 }
@@ -247,8 +245,6 @@ pub struct ClusterSurvey {
     pub sessions: BTreeMap<String, Liveness>,
     /// The peers whose broken links have come back since the last survey.
     pub relinked: BTreeSet<SessionId>,
-    /// A live node whose release is too old for a store that is a `Ledger`.
-    pub older_node: Option<NodeId>,
     /// The failure timeout: how long a session must be silent to count as gone.
     pub silence_floor: Duration,
     /// A port that refuses connections counts as evidence of a death.

@@ -69,7 +69,6 @@ pub enum Step {
 pub struct Placement {
     run: Uuid,
     origin: Origin,
-    has_ledger: bool,
     is_quiet: bool,
     /// The time of the last step on the boot clock, or of the poll before the first step.
     last_step_at: Time,
@@ -78,11 +77,10 @@ pub struct Placement {
 }
 
 impl Placement {
-    pub(super) const fn new(run: Uuid, origin: Origin, polled: Time, has_ledger: bool) -> Self {
+    pub(super) const fn new(run: Uuid, origin: Origin, polled: Time) -> Self {
         Self {
             run,
             origin,
-            has_ledger,
             is_quiet: false,
             last_step_at: polled,
             first_step_at: None,
@@ -142,7 +140,7 @@ impl Placement {
         let doubt =
             Step::AwaitGossip { until, drops_claim, result: Some(PlacementResult::Unverified) };
         match state {
-            GossipedState::Running if self.has_ledger => doubt,
+            GossipedState::Running => doubt,
             // The attempt before the retry may have failed before gossip reported its start.
             GossipedState::Starting | GossipedState::Released
                 if matches!(self.origin, Origin::Retried | Origin::Woken) =>
@@ -150,14 +148,13 @@ impl Placement {
                 doubt
             }
             GossipedState::Starting
-            | GossipedState::Running
             | GossipedState::InTransit
             | GossipedState::Released
             | GossipedState::Halted => Step::End(PlacementResult::Taken),
             GossipedState::Asleep | GossipedState::Superseded => Step::Offer,
             // The failure in gossip may predate a retry that this node has missed. Or a failover of the store has lost
             // it: then the run must fail again, because only its task loop writes the state for a retry.
-            GossipedState::Failed if is_retried || (has_row && self.has_ledger) => Step::Offer,
+            GossipedState::Failed if is_retried || has_row => Step::Offer,
             GossipedState::Failed | GossipedState::Finished => {
                 Step::StoreEnd { unless_undoing: false }
             }

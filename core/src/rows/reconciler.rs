@@ -26,10 +26,6 @@ const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The facts that stay the same for a whole session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// The external store is a `Ledger`: the only record of all tasks that do not run.
-    pub has_ledger: bool,
-    /// The rows store each command with a version, and overrule the commands in gossip.
-    pub versions_commands: bool,
     /// The most sleeping runs of a kind that a poll wakes beyond the free slots.
     pub max_woken: usize,
     /// The most new runs of a kind that enter gossip at once. A node that fetches more is busy.
@@ -157,7 +153,7 @@ impl Reconciler {
     }
 
     const fn expect_work(&mut self) {
-        (self.may_have_runs, self.may_have_commands) = (true, self.settings.has_ledger);
+        (self.may_have_runs, self.may_have_commands) = (true, true);
     }
 
     fn quick_beat_due(&self, is_store_up: bool) -> Option<Time> {
@@ -168,9 +164,7 @@ impl Reconciler {
         let now = clocks.timer;
         self.subtract_placing(now, &mut capacity);
         let Capacity { slots, load, quiet_runs, mut kinds, takes_sleepers, is_store_up } = capacity;
-        // A store that is a `Ledger` skips the paused kinds itself.
-        kinds.retain(|it| self.settings.has_ledger || !it.is_paused);
-        let unpaused = kinds.len();
+        let kind_count = kinds.len();
         kinds.retain(|it| {
             it.slots > 0 || (takes_sleepers && it.waiting_for_slot < self.settings.max_woken)
         });
@@ -213,7 +207,7 @@ impl Reconciler {
             evict: self.to_evict.clone(),
             again: self.must_refetch,
             room: max_runs,
-            omits_kinds: kinds.len() < unpaused,
+            omits_kinds: kinds.len() < kind_count,
             claims: kinds.iter().filter(|_| may_claim).map(max_claims).collect(),
             kept_kinds: kinds.iter().filter(|it| keeps(it)).map(|it| it.kind.clone()).collect(),
             kinds: kinds.into_iter().map(|it| (it.kind, it.slots)).collect(),
@@ -234,10 +228,7 @@ impl Reconciler {
         is_beat: bool,
     ) -> (usize, bool) {
         self.postponed_until = None;
-        let is_limited = max_runs > 0
-            && self.settings.versions_commands
-            && !self.must_refetch
-            && self.to_evict.is_empty();
+        let is_limited = max_runs > 0 && !self.must_refetch && self.to_evict.is_empty();
         if !is_limited {
             return (max_runs, false);
         }
@@ -297,9 +288,7 @@ impl Reconciler {
             out.push(Output::DropCancelled(answer.cancelled));
         }
         let Answer { runs, commands, generation, counters, knows_controls, .. } = answer;
-        let lacks_command = |run: &&Assignment| {
-            self.settings.versions_commands && commands.iter().all(|it| it.name != run.name)
-        };
+        let lacks_command = |run: &&Assignment| commands.iter().all(|it| it.name != run.name);
         let unpaused =
             runs.iter().filter(lacks_command).map(|it| (it.name.clone(), it.run)).collect();
         let beat = poll.is_regular.then_some(Beat { sent_at: poll.sent, generation, counters });
@@ -334,8 +323,7 @@ impl Reconciler {
         let Fetched { runs, kept_kinds, sent_at, knows_controls, beat } = fetched;
         for assignment in runs {
             // A command reaches a quiet run only through its row.
-            let is_quiet = self.settings.versions_commands
-                && assignment.origin == Origin::Queued
+            let is_quiet = assignment.origin == Origin::Queued
                 && self.intake.record_run(now, &assignment.kind)
                 && kept_kinds.contains(&assignment.kind);
             if let Assignment { ref name, run, ref kind, grant: Some(epoch), .. } = assignment {
@@ -366,7 +354,7 @@ impl Reconciler {
             (None, Ok(spec)) => {
                 self.placing
                     .insert(name, OpenPlacement { kind, run, began_at: now, has_successor: false });
-                let placement = Placement::new(run, origin, polled, self.settings.has_ledger);
+                let placement = Placement::new(run, origin, polled);
                 out.push(Output::Place(spec, placement.with_quiet(is_quiet)));
             }
             (None, Err(why)) => {

@@ -6,12 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::claim::{Claim, Phase};
-use crate::compat::Feature;
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
-use crate::members::Peer;
 use crate::time::Time;
 use crate::{limits, placement};
 
@@ -142,10 +140,7 @@ impl Machine {
                 }
             }
         }
-        let may_answer = |peer: &Peer| {
-            peer.gone.is_none() && (peer.record.is_none() || peer.supports(Feature::LastRuns))
-        };
-        peers.retain(|peer| env.members.get(peer).is_some_and(may_answer));
+        peers.retain(|peer| env.members.get(peer).is_some_and(|it| it.gone.is_none()));
         peers
     }
 }

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::compat::Feature;
 use crate::ids::{Kind, NodeId, SessionId};
 use crate::io::{Action, CallError, Notice};
 use crate::machine::begin::late::UnmergedStates;
@@ -143,9 +142,6 @@ impl Env {
     }
 
     pub(crate) fn tick_restart(&mut self) {
-        if !self.config.record.supports(Feature::Restarts) {
-            return;
-        }
         let members = &self.members;
         self.restart.peer_statuses.retain(|peer, _| members.get(peer).is_some());
         self.restart.informed_peers.retain(|peer| members.get(peer).is_some());
@@ -208,17 +204,10 @@ impl Env {
 
     fn update_missing_nodes(&mut self) {
         let present = self.present_nodes();
-        // While a node of an older release is live, wait for none: it sends no stop record, and resumes at once.
-        let is_mixed = self.members.iter().any(|(_, peer)| {
-            peer.is_live() && peer.record.is_some() && !peer.supports(Feature::Restarts)
-        });
-        let missing = match is_mixed {
-            true => Default::default(),
-            false => (
-                restart::missing_later_nodes(&present),
-                restart::missing_companions(&present, self.config.replicas),
-            ),
-        };
+        let missing = (
+            restart::missing_later_nodes(&present),
+            restart::missing_companions(&present, self.config.replicas),
+        );
         let is_skipped = |node: &&NodeId| {
             present.values().any(|it| it.is_current && it.record.skipped.contains(node))
         };
@@ -264,9 +253,9 @@ impl Env {
     }
 
     pub(crate) fn send_restart_status(&mut self) {
-        let can_relay = |via| self.members.supports(via, Feature::Restarts);
+        let can_relay = |via| self.members.has_record(via);
         let due = self.members.iter().filter(|(session, peer)| {
-            peer.supports(Feature::Restarts)
+            peer.has_record()
                 && !self.restart.informed_peers.contains(session)
                 && (peer.linked || self.relay_to(session).is_some_and(can_relay))
         });

@@ -1,6 +1,5 @@
 //! Decides how many new runs a node may claim for itself, bypassing placement, when it polls the external store.
 
-use crate::compat::Feature;
 use crate::ids::Kind;
 use crate::machine::Machine;
 use crate::placement::{Candidate, Strategy, of_newest_revision};
@@ -15,10 +14,6 @@ impl Machine {
     /// How many runs of a kind this node may claim for itself at its next poll of the external store.
     pub fn share_of_poll(&self, kind: &Kind) -> PollShare {
         let env = &self.env;
-        // An older node does not write pauses to the store, so a run that is claimed by a poll could miss its pause.
-        if self.node_lacking(Feature::StoreCommands).is_some() {
-            return PollShare::None;
-        }
         let me = env.as_candidate(env.load_now());
         let peers = env.members.iter().filter(|(_, peer)| peer.is_up() && peer.passed_readiness());
         let peers = peers.filter_map(|(session, peer)| {

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::claim::Spec;
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::limits;
 use crate::machine::Env;
@@ -102,9 +101,7 @@ impl Env {
             && self.reaches_all_peers()
             && !self.may_miss_a_disk()
             && !self.lacks_archive()
-            // Older releases expect every node to know a name as soon as it has started.
-            && self.config.record.supports(Feature::Witnesses)
-            && self.members.all_support(Feature::Witnesses)
+            && self.members.has_all_records()
             // A witness at `max_names` cannot remember claimants, so require a tenth of that limit to be free.
             && self.has_name_capacity(self.known.record_count + self.config.max_names / 10)
     }

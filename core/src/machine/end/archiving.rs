@@ -11,7 +11,6 @@ use crate::archive::{
 };
 use crate::aside;
 use crate::claim::Phase;
-use crate::compat::Feature;
 use crate::family::{self, Parent};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Action, Notice};
@@ -112,7 +111,7 @@ impl Env {
         }
         other.remove(&tombstone.name);
         to.set_time(self.now.at);
-        // Releases up to 0.4.0 drop the mark.
+        // A tombstone that was stored before 0.5.0 lacks the mark.
         let is_actor = !tombstone.is_expired() && self.config.actor_kinds.contains(&tombstone.kind);
         match is_actor && !tombstone.is_closed_actor && !tombstone.in_ledger {
             true => to.insert(&Tombstone { is_closed_actor: true, ..tombstone.clone() }),
@@ -176,10 +175,8 @@ impl Env {
         (self.retired.batch_due_at, self.retired.batch_sent_at) = (None, self.now.at);
         let aged = |(at, tombstone)| Tombstone { age: self.now.at.since(at), ..tombstone };
         let message = Message::Retired { tombstones: unsent.into_iter().map(aged).collect() };
-        let peers = self
-            .members
-            .iter()
-            .filter(|(_, peer)| peer.gone.is_none() && peer.supports(Feature::Retirement));
+        let peers =
+            self.members.iter().filter(|(_, peer)| peer.gone.is_none() && peer.has_record());
         let peers: Vec<SessionId> = peers.map(|(session, _)| session.clone()).collect();
         self.send_all(&peers, &message);
     }

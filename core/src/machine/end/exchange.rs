@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::archive::{BUCKETS, Tombstone};
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::limits;
 use crate::machine::{Env, Machine};
@@ -87,7 +86,7 @@ impl Env {
         };
         let due = self.members.iter().filter(|(session, peer)| {
             let is_due = exchange.offered_at.get(*session).is_none_or(|at| now.since(*at) >= every);
-            is_due && peer.linked && peer.gone.is_none() && peer.supports(Feature::Retirement)
+            is_due && peer.linked && peer.gone.is_none() && peer.has_record()
         });
         for to in due.map(|(session, _)| session.clone()).collect::<Vec<_>>() {
             // An empty archive is offered when it gets its first tombstone.
@@ -102,9 +101,7 @@ impl Env {
     pub(crate) fn must_pass_archive_on(&self) -> bool {
         let takers = || {
             let peers = self.members.iter();
-            peers.filter(|(_, peer)| {
-                self.may_hold_copies(peer) && peer.linked && peer.supports(Feature::Retirement)
-            })
+            peers.filter(|(_, peer)| self.may_hold_copies(peer) && peer.linked && peer.has_record())
         };
         self.status.state == NodeState::Draining
             && takers().next().is_some()

@@ -9,7 +9,6 @@ use std::ops::Bound;
 
 use crate::archive::Tombstone;
 use crate::claim::{Claim, Phase};
-use crate::compat::Feature;
 use crate::ids::{Name, SessionId};
 use crate::limits;
 use crate::machine::task::Task;
@@ -102,12 +101,10 @@ impl Env {
         for (to, mut cursor) in std::mem::take(&mut reminders.cursors) {
             let peer = self.members.get(&to).filter(|peer| peer.linked && peer.gone.is_none());
             let is_unfinished = match peer {
-                // Wait for the peer's record, which says whether it reads tombstones.
-                Some(peer) if peer.record.is_none() => true,
-                Some(peer) if peer.supports(Feature::Retirement) => {
-                    (0..MESSAGES_PER_TICK).all(|_| self.send_relay_batch(&to, &mut cursor))
-                }
-                _ => false,
+                // Tombstones go only to a peer whose record has arrived.
+                Some(peer) if !peer.has_record() => true,
+                Some(_) => (0..MESSAGES_PER_TICK).all(|_| self.send_relay_batch(&to, &mut cursor)),
+                None => false,
             };
             self.retired.relay.cursors.extend(is_unfinished.then_some((to, cursor)));
         }

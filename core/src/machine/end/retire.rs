@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::archive::{Body, Tombstone};
 use crate::claim::{Claim, Phase};
-use crate::compat::Feature;
 use crate::ids::{Name, RunId};
 use crate::io::Action;
 use crate::limits;
@@ -148,7 +147,7 @@ impl Task {
             Phase::Superseded => true,
             _ if claim.session == mine.session || env.is_forgotten(&claim.session) => true,
             _ if claim.run > mine.run => false,
-            // After a rollback, a node of an older release would see this failure and need its state for a retry.
+            // A node that misses the tombstone would see only this failure, without its state.
             Phase::Failed
                 if claim.run == mine.run && env.is_void(claim) && self.is_in_ledger(env) =>
             {
@@ -376,22 +375,16 @@ impl Task {
 impl MachineConfig {
     /// How far the number of names may exceed `max_names`, counting only ended runs that are not retired yet.
     pub(crate) fn max_ended_names(&self) -> usize {
-        if self.record.supports(Feature::Retirement) {
-            self.max_names.max(MAX_UNRETIRED_ENDS * 16)
-        } else {
-            0
-        }
+        self.max_names.max(MAX_UNRETIRED_ENDS * 16)
     }
 }
 
 impl Env {
-    /// Whether runs may leave gossip now. All nodes must support it: an older release would resume a retired run.
+    /// Whether runs may leave gossip now. A peer gets no tombstones until its record has arrived.
     pub(crate) fn may_retire(&self) -> bool {
         let is_member =
             matches!(self.status.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
-        self.config.record.supports(Feature::Retirement)
-            && is_member
-            && self.members.all_support(Feature::Retirement)
+        is_member && self.members.has_all_records()
     }
 
     /// How long the end of a ledger's run waits before it is retired, so that callers get its output from memory.
@@ -411,8 +404,7 @@ impl Env {
     }
 
     pub(crate) fn exempt_name_count(&self) -> usize {
-        let has_older_peer = self.members.peer_lacking(Feature::Retirement).is_some();
-        if has_older_peer { 0 } else { self.known.ended_count.min(self.config.max_ended_names()) }
+        self.known.ended_count.min(self.config.max_ended_names())
     }
 
     /// Retracts a claim and its spec after the tombstone has had time to arrive. A peer that saw

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::Gone;
 use crate::machine::local::Local;
@@ -63,11 +62,7 @@ fn has_disk(peer: &Peer) -> bool {
 
 /// Whether a peer drains, and stays until it has the final states of the other draining nodes.
 fn takes_final_states(peer: &Peer) -> bool {
-    peer.state == NodeState::Draining
-        && peer.linked
-        && peer.is_live()
-        && has_disk(peer)
-        && peer.supports(Feature::Restarts)
+    peer.state == NodeState::Draining && peer.linked && peer.is_live() && has_disk(peer)
 }
 
 impl Env {
@@ -97,9 +92,7 @@ impl Env {
                 && self.members.is_reachable(self.now.at, session)
                 && self.restart.peer_statuses.get(session).is_none_or(|it| !it.is_drained)
         };
-        let may_drain = |peer: &Peer| {
-            peer.can_be_replica() && has_disk(peer) && peer.supports(Feature::Restarts)
-        };
+        let may_drain = |peer: &Peer| peer.can_be_replica() && has_disk(peer);
         let is_early = self.relies_on_disk()
             && self.drain.as_ref().is_some_and(|drain| drain.elapsed(self.now.at) < MIN_DRAIN_TIME)
             && self.members.iter().any(|(_, peer)| may_drain(peer));

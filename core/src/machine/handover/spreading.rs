@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::Cause;
 use crate::machine::activity::Activity;
@@ -36,7 +35,7 @@ type TaskCounts = BTreeMap<SessionId, u32>;
 impl Env {
     /// Called when this node resumes a run from its disk.
     pub(crate) fn begin_spreading(&mut self) {
-        if self.config.record.supports(Feature::Restarts) && self.spreading_time_left().is_zero() {
+        if self.spreading_time_left().is_zero() {
             self.open_spread_window(SPREADING_WINDOW);
             self.restart.informed_peers.clear();
         }

@@ -72,7 +72,7 @@ impl Task {
         };
         let top = source.unwrap_or(top);
         let mut deaths = Deaths::default();
-        // Merge the records of all claims, because an older release drops the list of crashes from its own claim.
+        // Merge the records of all claims, because each may list crashes that the others lack.
         let same = self.claims.iter().filter(|claim| claim.run == top.run);
         same.for_each(|claim| deaths.merge(&claim.deaths));
         if top.strikes == 0 && deaths.count() > 0 {

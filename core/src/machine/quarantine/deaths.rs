@@ -99,8 +99,7 @@ pub enum CrashStatus {
     Quarantined,
 }
 
-/// The deaths that count against a task. Two records of one run can be merged in any order. Releases without this
-/// record still count crashes (`Claim::strikes`), and quarantine a task at its fourth start.
+/// The deaths that count against a task. Two records of one run can be merged in any order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deaths {
     /// Deaths under epochs below this one are dropped: the task has since made progress, or was resumed.
@@ -191,7 +190,7 @@ impl Deaths {
     }
 
     /// How nodes of `revision` treat the task, since another revision may have fixed the crash. `count` is the claim's
-    /// crash count, which also includes crashes that older releases counted without listing them.
+    /// crash count, which also includes crashes that are counted but not listed, as in old stored claims.
     pub fn status(&self, count: u8, revision: u64) -> CrashStatus {
         let crashed_revision =
             || self.counted_deaths().any(|death| [0, revision].contains(&death.revision));
@@ -348,7 +347,7 @@ impl Deaths {
 
     /// How long the process must survive for an isolated retry to pass, whether or not a step has ended.
     pub fn retry_duration(&self) -> Duration {
-        // If an older release has dropped the list of deaths, only the entries by revision remain.
+        // Without a listed death, only the entries by revision remain.
         let marked = || self.by_revision.iter().map(|mark| mark.lifetime_ms).max().unwrap_or(0);
         let last = max_lifetime(self.expected_lifetime_ms().unwrap_or_else(marked));
         let earlier = self.list.iter().map(|death| max_lifetime(death.lifetime_ms));

@@ -48,7 +48,7 @@ impl Task {
         self.edit_local(|local| {
             let known = local.draft.failed_attempts.take();
             local.draft.failed_attempts = match last.filter(|failed| !failed.is_resolved_by(seq)) {
-                // Keep a higher failure count that an older release has passed on without a backoff.
+                // Keep a higher failure count that was passed on without a backoff.
                 Some(last)
                     if known
                         .as_ref()

@@ -1,7 +1,7 @@
 //! Commits that no peer acknowledges, although gossip works (Rule 20).
 //!
 //! The owner puts into its claim what the missing acknowledgements would have put there, so that a taker parks the task
-//! and does not silently repeat its work. Every release reads those fields.
+//! and does not silently repeat its work.
 
 use std::time::Duration;
 

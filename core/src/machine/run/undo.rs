@@ -104,8 +104,8 @@ impl Task {
         }
     }
 
-    /// Replaces `Cancel` by `Undo` for a run with undos, because a node of an older release would end the run on
-    /// `Cancel`. A run that has begun to undo by itself gets `Undo` too.
+    /// Replaces `Cancel` by `Undo` for a run with undos, so that a node which lacks the run's state does not end it.
+    /// A run that has begun to undo by itself gets `Undo` too.
     pub(super) fn convert_cancel_to_undo(&mut self, env: &mut Env) {
         let own = self.active_local().map(|local| (local.draft.run, local.draft.parked_at_version));
         let Some((run, seen_version)) = own.or(self.command.as_deref().map(|it| (it.run, 0)))

@@ -100,7 +100,7 @@ fn a_task_that_a_careless_release_parked_resumes_after_a_rollback() {
     }
 }
 
-/// An owner of an earlier release does not pass on which builds could not read it.
+/// The offer comes from an owner whose claim does not list the builds that could not read the task.
 #[test]
 fn a_build_that_could_not_read_a_task_refuses_every_later_offer_of_it() {
     let (mut world, owner, _) = begun(3);

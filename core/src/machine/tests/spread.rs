@@ -78,7 +78,7 @@ fn every_task_survives_the_loss_of_a_zone_or_a_host() {
         ["a", "b", "c"].map(|host| pod(host, Some(1))),
         [pod("a", Some(1)), pod("", Some(2)), pod("", Some(3))],
         [1, 2, 3].map(|ip| Setup { ip, ..worker() }),
-        // Nodes of an older release name no zone.
+        // One node names no zone.
         [zone("a"), zone("b"), Setup { ip: 2, ..worker() }],
     ] {
         let (mut world, nodes) = busy(&setups.map(|setup| (3, setup)));

@@ -94,13 +94,13 @@ impl Registrar {
                     let record =
                         Arc::new(Record { name, holder, registered_at, epoch, seq, meta, kind });
                     self.put_record(Arc::clone(&record), ChangeCause::ByHolder);
-                    self.on_other_holder(&record.name, epoch, of, false);
+                    self.on_other_holder(&record.name, epoch, of);
                 }
                 Some(was_lost) => {
                     let replaced_at = registered_at;
                     let release = Release { name: name.clone(), epoch, replaced_at, was_lost };
                     self.record_release(&holder, seq, release);
-                    self.on_other_holder(&name, epoch, of, !was_lost);
+                    self.on_other_holder(&name, epoch, of);
                     if replaced_at > 0 && !was_lost {
                         self.on_replaced(&name, replaced_at);
                     }

@@ -187,7 +187,7 @@ fn a_fenced_node_releases_its_locks_keeps_its_names_and_gets_no_lock() {
     assert!(world.is_granted(&nodes[0], call));
 }
 
-/// Mixes all kinds of registration on a few names, with partitions, and with views that disagree on the order.
+/// Mixes all kinds of registration on a few names, with partitions.
 #[test]
 fn all_nodes_agree_on_holders_of_all_kinds_and_no_locks_token_changes() {
     for seed in 0..25 {
@@ -201,12 +201,7 @@ fn all_nodes_agree_on_holders_of_all_kinds_and_no_locks_token_changes() {
                 4..6 => drop(world.replace(&at, &text)),
                 6 => drop(world.register(&at, [text], Consent::Local)),
                 7 => drop(world.register(&at, [text], Consent::Arbitrated)),
-                8..12 => world.release_all(&at),
-                12 => {
-                    let order = if world.rng.random() { Order::ByKind } else { Order::Earliest };
-                    let view = ClusterView { order, ..(*world.nodes[&at].registrar.view).clone() };
-                    world.handle(&at, Event::View(Arc::new(view)));
-                }
+                8..13 => world.release_all(&at),
                 13 => {
                     world.split(&nodes[..2], &nodes[2..]);
                     world.declare_unlinked_dead();

@@ -192,13 +192,13 @@ impl World {
         self.nodes[at].replies.get(&call).is_some_and(|(_, refused)| refused.is_empty())
     }
 
-    /// Gives each node a view in which all others have this release, and echo only if `alive` lists them.
+    /// Gives each node a view in which the others echo only if `alive` lists them.
     pub(super) fn set_views(&mut self, alive: &[SessionId], change: impl Fn(&mut ClusterView)) {
         let all: Vec<SessionId> = self.nodes.keys().cloned().collect();
         for me in &all {
             let peers = all.iter().filter(|peer| *peer != me).map(|peer| {
                 let echoed_at = alive.contains(peer).then_some(self.now + MS * 3_600_000);
-                (peer.clone(), PeerView { echoed_at, has_lock_queues: true, is_one_way: false })
+                (peer.clone(), PeerView { echoed_at, has_node_record: true, is_one_way: false })
             });
             let mut view = ClusterView { peers: peers.collect(), ..ClusterView::default() };
             change(&mut view);

@@ -18,12 +18,7 @@ struct Worker {
 
 impl Worker {
     fn new() -> Self {
-        let settings = Settings {
-            has_ledger: true,
-            versions_commands: true,
-            max_announced: MAX_ANNOUNCED,
-            ..Settings::default()
-        };
+        let settings = Settings { max_announced: MAX_ANNOUNCED, ..Settings::default() };
         let reconciler = Reconciler::new(settings);
         Self {
             reconciler,
@@ -70,7 +65,6 @@ impl Worker {
             waiting_for_slot: 0,
             share: PollShare::Even { least_load: self.least_load },
             short_ends: 0,
-            is_paused: false,
             is_shared: false,
         };
         let (kinds, load) = (vec![kind("job"), kind("rare")], self.load);

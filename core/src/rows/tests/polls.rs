@@ -33,7 +33,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let sessions = ["a", "b"].map(|it| (it.to_owned(), Liveness::Reachable)).into();
-        let settings = Settings { has_ledger: true, max_woken: 64, ..Settings::default() };
+        let settings = Settings { max_woken: 64, ..Settings::default() };
         Self {
             reconciler: Reconciler::new(settings),
             cluster: ClusterSurvey { sessions, ..ClusterSurvey::default() },
@@ -50,7 +50,6 @@ impl Node {
             waiting_for_slot: 0,
             share: PollShare::Even { least_load: 0 },
             short_ends: 0,
-            is_paused: false,
             is_shared: false,
         };
         let capacity = Capacity {

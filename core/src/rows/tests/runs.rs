@@ -65,7 +65,7 @@ fn a_claimant_overrides_only_a_holder_that_gossip_has_reached_throughout() {
 
 #[test]
 fn a_placement_after_a_suspend_asks_the_store_again() {
-    let mut placement = Placement::new(RUN, Origin::Queued, Time::ZERO, true);
+    let mut placement = Placement::new(RUN, Origin::Queued, Time::ZERO);
     let resumed = Clocks { boot: at(6000).boot, ..at(10) };
     assert!(placement.may_start_here(at(10), None) && !placement.may_start_here(resumed, None));
     assert_eq!(placement.step(resumed, None), Step::End(PlacementResult::Unverified));
@@ -74,7 +74,7 @@ fn a_placement_after_a_suspend_asks_the_store_again() {
 #[test]
 fn a_placement_drops_a_running_claim_only_if_its_run_has_slept_or_was_replaced() {
     let drops = |origin, run| {
-        let step = Placement::new(RUN, origin, Time::ZERO, true)
+        let step = Placement::new(RUN, origin, Time::ZERO)
             .step(at(0), Some(gossiped(run, GossipedState::Running)));
         matches!(step, Step::AwaitGossip { drops_claim: true, .. })
     };

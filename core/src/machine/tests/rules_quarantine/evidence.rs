@@ -170,7 +170,6 @@ fn a_suspect_does_not_stay_quarantined_for_a_poison_task_that_started_beside_it(
     }
 }
 
-/// The first release reads the count, and would quarantine the task at its next start.
 #[test]
 fn old_deaths_do_not_count_against_a_task_that_was_fixed_and_resumed() {
     for durable in [false, true] {
