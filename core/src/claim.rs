@@ -519,16 +519,16 @@ pub struct RunContext {
     /// The concurrency limit of `key`, kept so that a retry through the task `handover.queue` obeys it.
     #[serde(rename = "m", default, skip_serializing_if = "Option::is_none")]
     pub key_limit: Option<u32>,
-    /// The priority that the run had in `handover.queue`, kept for an import into an external store.
+    /// The priority that the run had in `handover.queue`, kept for an import into a store.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<i32>,
     /// The concurrency limit of the fan-out that started this child, kept for a retry.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub fan_out_limit: Option<u32>,
-    /// The session that was granted the run's row, and that the external store then evicted.
+    /// The session that was granted the run's row, and that the store then evicted.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub abandoned_by: Option<Box<SessionId>>,
-    /// The run that this one has replaced in a ledger's row.
+    /// The run that this one has replaced in a store's row.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     pub replaced_run: Option<Uuid>,
     /// Set only in a call that starts a run on this node. It never travels.
@@ -668,7 +668,7 @@ pub struct DesiredState {
     pub writer: SessionId,
     #[serde(rename = "d")]
     pub command: RunCommand,
-    /// This command and earlier ones, for operators. Empty if the external store's ledger has them.
+    /// This command and earlier ones, for operators. Empty if the store has them.
     #[serde(rename = "l", default, skip_serializing_if = "CommandLog::is_empty")]
     pub log: CommandLog,
     /// The run's pauses up to this command.

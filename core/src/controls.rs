@@ -247,7 +247,7 @@ impl Setting {
 }
 
 /// Cluster-wide settings, which nodes exchange whole; the last change of each entry wins. They list the kinds whose
-/// steps outlast a drain and, unless an external store keeps them, the pauses and rates ([`Controls`]).
+/// steps outlast a drain and, unless a store keeps them, the pauses and rates ([`Controls`]).
 ///
 /// Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -321,7 +321,7 @@ impl Settings {
         self.get(LONG_STEPS, kind.as_str())?.value.parse().ok().map(Duration::from_millis)
     }
 
-    /// Records that a node has run without the external store that its cluster had used.
+    /// Records that a node has run without the store that its cluster had used.
     pub fn set_missed_store(&mut self, unix_ms: u64) {
         self.set(MISSED_STORE, "", Some(String::new()), unix_ms);
     }

@@ -1,10 +1,10 @@
-//! The stages in which a cluster imports its tasks into a ledger, an external store with a row per run (Rule 43).
+//! The stages in which a cluster imports its tasks into a store, which has a row for each run (Rule 43).
 //!
 //! Other releases read this too: see "How formats may grow" in CONTRIBUTING.md before you change it.
 
 use serde::{Deserialize, Serialize};
 
-/// How far a node is with importing its tasks into an external store. A node with a ledger goes through the stages from
+/// How far a node is with importing its tasks into a store. A node with one goes through the stages from
 /// `Undecided` to `Done` in order, or straight to `Done` if there is nothing to import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "u8", into = "u8")]
@@ -12,19 +12,19 @@ pub enum ImportStage {
     /// The node has published no stage that this build knows.
     #[default]
     Unknown = 0,
-    /// The node has no external store.
+    /// The node has no store.
     NoStore = 1,
     /// The node is joining, and its disk has nothing to import.
     Undecided = 2,
-    /// A peer has no external store, so this node works as if it had none either.
+    /// A peer has no store, so this node works as if it had none either.
     Waiting = 3,
-    /// Running tasks claim their rows in the ledger. Calls of the API are still handled by the nodes alone.
+    /// Running tasks claim their rows in the store. Calls of the API are still handled by the nodes alone.
     Claiming = 4,
     /// New calls of the API wait, while the calls in flight complete.
     Closing = 5,
-    /// Calls of the API still wait. Stopped, failed and queued runs, pauses and rates are copied to the ledger.
+    /// Calls of the API still wait. Stopped, failed and queued runs, pauses and rates are copied to the store.
     Copying = 6,
-    /// Calls go to the ledger. Signals and the remaining ended runs are copied there.
+    /// Calls go to the store. Signals and the remaining ended runs are copied there.
     Finishing = 7,
     /// The import is complete, or there was nothing to import.
     Done = 8,
@@ -48,17 +48,17 @@ impl From<ImportStage> for u8 {
 }
 
 impl ImportStage {
-    /// The first stage of a node with a ledger, given the stage that its disk has recorded.
+    /// The first stage of a node with a store, given the stage that its disk has recorded.
     pub const fn at_start(recorded: Self) -> Self {
         match recorded {
             NoStore | Waiting | Claiming => Claiming,
-            // Calls may have gone to the ledger already.
+            // Calls may have gone to the store already.
             Closing | Copying | Finishing => Closing,
             Unknown | Undecided | Done => Undecided,
         }
     }
 
-    /// The stage of a node that has joined. `must_wait` says that a peer lacks the external store.
+    /// The stage of a node that has joined. `must_wait` says that a peer lacks the store.
     #[must_use]
     pub fn after_joining(self, peers: &[Self], must_wait: bool) -> Self {
         let latest = peers.iter().copied().chain([self]).filter(|it| it.is_importing()).max();
@@ -86,7 +86,7 @@ impl ImportStage {
         self.is_before_switch() || matches!(self, Finishing)
     }
 
-    /// Whether the node has a ledger, but its calls do not go to that ledger yet.
+    /// Whether the node has a store, but its calls do not go to that store yet.
     pub const fn is_before_switch(self) -> bool {
         matches!(self, Waiting | Claiming | Closing | Copying)
     }
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_waits_only_for_peers_with_a_ledger_that_are_behind() {
+    fn a_stage_waits_only_for_peers_with_a_store_that_are_behind() {
         assert!(Copying.waits_for(Undecided, 0) && Copying.waits_for(Closing, 0));
         assert!(Copying.waits_for(Copying, 1) && !Copying.waits_for(Copying, 0));
         assert!(!Copying.waits_for(Finishing, 1) && !Copying.waits_for(Unknown, 0));

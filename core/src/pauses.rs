@@ -1,6 +1,6 @@
 //! How long a run was paused. That time does not count against `Task::run_timeout`.
 //!
-//! The time is recorded with the pause, because a task that sleeps in an external store never notices its pause.
+//! The time is recorded with the pause, because a task that sleeps in a store never notices its pause.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -76,7 +76,7 @@ pub enum Bug {
     /// `Cx::effect_key` also hashes the step's number, so the key of one effect can change.
     KeyFromStep,
     /// A run that times out before its first step on a node treats the timeout as an outdated fencing token, and asks
-    /// the external store again forever (Rule 30).
+    /// the store again forever (Rule 30).
     TimeoutBeforeClaim,
     /// `Task::run_timeout` counts from the `enqueue`, not from the start of the run.
     TimeoutFromEnqueue,

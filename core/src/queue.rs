@@ -1,4 +1,4 @@
-//! The queue of a cluster without an external store: the state of the task `handover.queue`, and which queued task
+//! The queue of a cluster without a store: the state of the task `handover.queue`, and which queued task
 //! starts next.
 
 pub mod admission;
@@ -140,12 +140,12 @@ impl Queue {
         all.into_iter().map(|(_, task)| task).collect()
     }
 
-    /// Drops a task that has been imported into an external store.
+    /// Drops a task that has been imported into a store.
     pub fn forget(&mut self, name: &Name) {
         self.remove(name);
     }
 
-    /// Drops the cancellations of the kinds that have been imported into an external store.
+    /// Drops the cancellations of the kinds that have been imported into a store.
     pub fn forget_cancellations(&mut self, is_stored: impl Fn(&Kind) -> bool) {
         self.cancelled.retain(|(.., kind)| !is_stored(kind));
     }

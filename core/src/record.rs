@@ -168,14 +168,14 @@ impl NodeRecord {
     pub const MAX_RETENTION: Duration = Duration::from_secs(3650 * 24 * 3600);
 }
 
-/// A session's changing facts: its load, for placement, and its progress in importing tasks into an external store.
+/// A session's changing facts: its load, for placement, and its progress in importing tasks into a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// The number of tasks that run or are about to.
     pub running: u32,
     /// The node accepts no more tasks. Takeovers consider this flag, but not the number of tasks (Rule 13).
     pub full: bool,
-    /// Whether the node has an external store, and how far its import has come (Rule 43).
+    /// Whether the node has a store, and how far its import has come (Rule 43).
     #[serde(default, skip_serializing_if = "is_default")]
     pub import: ImportStage,
     /// The number of items that the node must still handle in its present stage of the import.

@@ -29,7 +29,7 @@ pub struct StopRecord {
     /// The nodes without which the cluster has resumed. They may return with newer states.
     #[serde(deserialize_with = "set")]
     pub skipped: BTreeSet<NodeId>,
-    /// The kinds whose states were in an external store, and need no other node's directory.
+    /// The kinds whose states were in a store, and need no other node's directory.
     #[serde(deserialize_with = "set")]
     pub kinds_in_store: BTreeSet<Kind>,
 }

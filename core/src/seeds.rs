@@ -15,7 +15,7 @@ pub enum SeedAnswer {
     Refused,
     /// Nothing answered in time.
     Silent,
-    /// The host name has no address, or the external store that lists the seeds did not answer.
+    /// The host name has no address, or the store that lists the seeds did not answer.
     Unresolved,
 }
 

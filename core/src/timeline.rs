@@ -235,7 +235,7 @@ impl CommandLog {
 pub struct FlowRecord {
     #[serde(rename = "t")]
     pub trail: Arc<Trail>,
-    /// The commands, unless a ledger has them.
+    /// The commands, unless a store has them.
     #[serde(rename = "c", skip_serializing_if = "CommandLog::is_empty")]
     pub commands: CommandLog,
     /// The steps' results as MessagePack: a map by step, or the flow's last state. Empty if none are

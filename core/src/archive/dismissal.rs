@@ -1,4 +1,4 @@
-//! The record that an operator has dismissed a failure, in a cluster without a ledger.
+//! The record that an operator has dismissed a failure, in a cluster without a store.
 //!
 //! A dismissal is a tombstone without a body, under a name derived from the failure. So it reaches every node and disk
 //! as any tombstone does. A failure after a retry has a higher epoch, and so another name.

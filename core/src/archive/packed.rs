@@ -18,7 +18,7 @@ const HEAD_LEN: usize = 4 + 4 + 4 + 8 + 8 + 2;
 const HAS_BODY: u16 = 1;
 const PINNED: u16 = 2;
 const CHECKPOINTED: u16 = 4;
-const IN_LEDGER: u16 = 8;
+const IN_STORE: u16 = 8;
 /// With this flag, the packed tombstone's last four bytes are the length of its `FlowRecord`.
 const HAS_RECORD: u16 = 16;
 const WAS_QUIET: u16 = 32;
@@ -64,7 +64,7 @@ pub(super) fn pack(it: &Tombstone, now: Time) -> Vec<u8> {
         (it.body.is_some(), HAS_BODY),
         (it.pinned, PINNED),
         (it.checkpointed, CHECKPOINTED),
-        (it.in_ledger, IN_LEDGER),
+        (it.in_ledger, IN_STORE),
         (it.was_quiet, WAS_QUIET),
         (it.is_closed_actor, CLOSED_ACTOR),
         (it.record_len() > 0, HAS_RECORD),
@@ -160,7 +160,7 @@ impl Packed<'_> {
             retention: self.retention(),
             checkpointed: self.has_flag(CHECKPOINTED),
             pinned: self.is_pinned(),
-            in_ledger: self.has_flag(IN_LEDGER),
+            in_ledger: self.has_flag(IN_STORE),
             was_quiet: self.has_flag(WAS_QUIET),
             is_closed_actor: self.is_closed_actor(),
             is_resolved: self.has_flag(RESOLVED),

@@ -8,9 +8,9 @@ use crate::ids::Name;
 /// A node's two archives. A name has a tombstone in at most one of them.
 #[derive(Clone, Debug)]
 pub struct Archives {
-    /// The retired runs that no external store records. Every node has all of them.
+    /// The retired runs that no store records. Every node has all of them.
     pub replicated: Archive,
-    /// A cache of the latest runs whose authoritative record is in the external store.
+    /// A cache of the latest runs whose authoritative record is in the store.
     pub cached: Archive,
 }
 

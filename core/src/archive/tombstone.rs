@@ -26,7 +26,7 @@ pub struct Tombstone {
     pub run: RunId,
     #[serde(rename = "k")]
     pub kind: Kind,
-    /// A terminal phase, or `Released` for a run that waits in the external store.
+    /// A terminal phase, or `Released` for a run that waits in the store.
     #[serde(rename = "p")]
     pub phase: Phase,
     /// The epoch under which the run ended, or the highest epoch seen if no claim with a higher one can be valid.
@@ -47,7 +47,7 @@ pub struct Tombstone {
     /// The run is a child whose parent may still ask for the result, so neither the tombstone nor its body expires.
     #[serde(rename = "f", default, skip_serializing_if = "Not::not")]
     pub pinned: bool,
-    /// The external store has the authoritative record of the run, and this tombstone is only a cache.
+    /// The store has the authoritative record of the run, and this tombstone is only a cache.
     #[serde(rename = "l", default, skip_serializing_if = "Not::not")]
     pub in_ledger: bool,
     /// The run was never in gossip (Rule 30).
@@ -154,7 +154,7 @@ impl Tombstone {
         }
     }
 
-    /// Whether this run was never in gossip, and the external store created `run` after it. The node of `run` may have
+    /// Whether this run was never in gossip, and the store created `run` after it. The node of `run` may have
     /// lacked this tombstone, so its run number and epoch need not be higher.
     pub(crate) fn was_quiet_before(&self, run: RunId) -> bool {
         self.was_quiet && self.run.uuid < run.uuid
@@ -211,7 +211,7 @@ impl Tombstone {
             return old.predates(self.run);
         }
         if key(self) != key(old) {
-            // For runs in a ledger, compare epochs: run numbers start again on a node that has no tombstone.
+            // For runs in a store, compare epochs: run numbers start again on a node that has no tombstone.
             return if self.in_ledger {
                 self.epoch >= old.epoch
             } else {

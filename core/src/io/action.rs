@@ -50,7 +50,7 @@ pub enum Action {
         released: Vec<u64>,
     },
     PublishLoad(Load),
-    /// This node has entered the given stage of importing its tasks into the external store (Rule 43).
+    /// This node has entered the given stage of importing its tasks into the store (Rule 43).
     ImportStage(crate::import::ImportStage),
     /// Set whether the cluster is still resuming from its disks, so that lookups may miss some runs (Rule 14).
     SetResuming(bool),

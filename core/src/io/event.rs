@@ -111,12 +111,12 @@ pub enum Event {
         /// Start a new run even if the name's last run has ended.
         is_rerun: bool,
     },
-    /// A task that slept in the external store is due. If all nodes are full, it waits for a slot here.
+    /// A task that slept in the store is due. If all nodes are full, it waits for a slot here.
     WakeSleeper {
         call: u64,
         spec: Spec,
     },
-    /// A poll of the external store has fetched a new run for this node. The run starts here, or is refused.
+    /// A poll of the store has fetched a new run for this node. The run starts here, or is refused.
     RunHere {
         call: u64,
         spec: Spec,
@@ -133,21 +133,21 @@ pub enum Event {
         run: Option<RunId>,
         command: RunCommand,
     },
-    /// This node's progress in importing its tasks into the external store (Rule 43).
+    /// This node's progress in importing its tasks into the store (Rule 43).
     ImportProgress {
         /// The number of items that this node has yet to finish in the import's current stage.
         remaining: usize,
     },
-    /// An import has written the row of this claim's run, which has no task loop, to the external store (Rule 43).
+    /// An import has written the row of this claim's run, which has no task loop, to the store (Rule 43).
     ClaimImported(Box<Claim>),
-    /// The external store contradicts this claim of a peer. The claim is dropped unless it has changed since (Rule 32).
+    /// The store contradicts this claim of a peer. The claim is dropped unless it has changed since (Rule 32).
     ClaimOverruled(Box<Claim>),
     /// A peer lacks this node's claim of the name, and has asked for it (Rule 32).
     ClaimRequested(Name),
-    /// A pause, resume or cancel was read from the task's row in the external store.
+    /// A pause, resume or cancel was read from the task's row in the store.
     RowCommand {
         name: Name,
-        /// Only the run's uuid, because the external store does not know run numbers.
+        /// Only the run's uuid, because the store does not know run numbers.
         run: uuid::Uuid,
         command: RunCommand,
         /// Orders the command among all others of the run.
@@ -224,11 +224,11 @@ pub enum Event {
         /// The duration of the work since the last commit, if a step was interrupted.
         lost_work: Option<Duration>,
     },
-    /// A task's loop has ended, because the task sleeps in the external store (Rule 30).
+    /// A task's loop has ended, because the task sleeps in the store (Rule 30).
     FellAsleep {
         name: Name,
         epoch: Epoch,
-        /// The state that the external store has.
+        /// The state that the store has.
         final_checkpoint: Option<(Header, Bytes)>,
     },
     /// A task did not stop within its grace period, and some of its code still runs (Rule 15).
@@ -262,7 +262,7 @@ pub enum Event {
         epoch: Epoch,
         until: Option<Time>,
     },
-    /// The external store has let this node run a task that was on standby, or is blamed for a crash. None of its code
+    /// The store has let this node run a task that was on standby, or is blamed for a crash. None of its code
     /// has run here yet.
     RowGranted {
         name: Name,
@@ -390,7 +390,7 @@ pub enum Stuck {
     UnreadableArgs(String),
     /// The run's next state or its output cannot be saved: it exceeds a limit, or cannot be encoded.
     Unsavable(String),
-    /// The external store has marked the task as a poison task: one that crashes its process.
+    /// The store has marked the task as a poison task: one that crashes its process.
     Quarantined(String),
     /// A build that declares the task wrote its checkpoint, and this build does not declare it.
     Undeclared,

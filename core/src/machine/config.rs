@@ -68,9 +68,9 @@ pub struct MachineConfig {
     pub epoch_floor: Option<crate::lease::Epoch>,
     /// Whether checkpoints survive this process.
     pub durable: bool,
-    /// Whether the external store has a ledger: its record of the tasks that have ended or are asleep.
-    pub has_ledger: bool,
-    /// The stage of this node's import into the ledger (Rule 43). The machine advances it.
+    /// Whether the node has a store, which also records the tasks that have ended or are asleep.
+    pub has_store: bool,
+    /// The stage of this node's import into the store (Rule 43). The machine advances it.
     pub import: ImportStage,
     /// Whether a peer counts as dead when its port refuses a reconnection (Rule 5).
     pub trusts_refusals: bool,
@@ -106,26 +106,26 @@ impl MachineConfig {
         }
     }
 
-    /// Whether the external store has a ledger, and any import has already switched the cluster over to it.
-    pub const fn uses_ledger(&self) -> bool {
-        self.has_ledger && !self.import.is_before_switch()
+    /// Whether the node has a store, and any import has already switched the cluster over to it.
+    pub const fn uses_store(&self) -> bool {
+        self.has_store && !self.import.is_before_switch()
     }
 
-    /// Whether the external store records the runs of a kind, so that no node must keep them in memory or on disk.
+    /// Whether the store records the runs of a kind, so that no node must keep them in memory or on disk.
     pub(crate) fn is_in_store(&self, kind: &Kind) -> bool {
         self.mode_of(kind) == Mode::External && !self.import.is_before_switch()
     }
 
-    /// The mode that [`Self::mode_of`] returns once every node has the external store.
+    /// The mode that [`Self::mode_of`] returns once every node has the store.
     pub(crate) fn configured_mode_of(&self, kind: &Kind) -> Mode {
         self.kind_modes.get(kind).copied().unwrap_or(self.mode)
     }
 
     /// The modes of all kinds that this node can run, or only the default mode if it runs none.
     pub fn modes(&self) -> BTreeSet<Mode> {
-        // A node with a ledger has the internal kinds (the queue and the inboxes) only for an import, so skip them.
+        // A node with a store has the internal kinds (the queue and the inboxes) only for an import, so skip them.
         let is_for_import = |kind: &Kind| {
-            self.has_ledger && kind.is_internal() && self.kind_modes.contains_key(kind)
+            self.has_store && kind.is_internal() && self.kind_modes.contains_key(kind)
         };
         let kinds = self.record.kinds.keys().filter(|kind| !is_for_import(kind));
         let modes: BTreeSet<Mode> = kinds.map(|kind| self.mode_of(kind)).collect();

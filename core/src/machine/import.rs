@@ -1,4 +1,4 @@
-//! Imports a running cluster into the external store's ledger: finds the runs that still need a row there, and advances
+//! Imports a running cluster into the store: finds the runs that still need a row there, and advances
 //! the import's stage (Rule 43).
 
 use std::time::Duration;
@@ -29,17 +29,17 @@ pub(crate) struct Import {
     /// The amount of work that remains in this stage. `None` before the first report.
     work_left: Option<u32>,
     stage_began_at: Time,
-    /// A peer had switched to the ledger before this stage began, so the cluster does not wait for this node.
+    /// A peer had switched to the store before this stage began, so the cluster does not wait for this node.
     is_catching_up: bool,
     /// This node has had no work left at some moment in this stage.
     was_done: bool,
     /// Since when all nodes have been done with this stage.
     complete_since: Option<Time>,
-    /// One of this node's claims may lack a ledger row. While false, the stage `Done` skips its scan of all tasks.
+    /// One of this node's claims may lack a row. While false, the stage `Done` skips its scan of all tasks.
     may_lack_rows: bool,
 }
 
-/// A run that is not running, and that the import must write to the ledger.
+/// A run that is not running, and that the import must write to the store.
 #[derive(Clone, Debug)]
 pub struct ImportedRun {
     /// This node's claim, or for a retired run the claim rebuilt from its tombstone.
@@ -73,7 +73,7 @@ pub struct ImportWork {
 }
 
 impl Env {
-    /// Whether this node writes ledger rows for the runs of a kind. For a kind that it does not register, it cannot
+    /// Whether this node writes rows for the runs of a kind. For a kind that it does not register, it cannot
     /// know the mode, and assumes its default mode only during an import.
     fn imports_kind(&self, kind: &Kind) -> bool {
         let config = &self.config;
@@ -82,7 +82,7 @@ impl Env {
             && (config.import.is_importing() || config.record.kinds.contains_key(kind))
     }
 
-    /// The peers without an external store that share tasks with this node. A silent peer counts until it is forgotten,
+    /// The peers without a store that share tasks with this node. A silent peer counts until it is forgotten,
     /// because it may only be partitioned.
     fn peers_without_store(&self) -> impl Iterator<Item = &NodeId> {
         let config = &self.config;
@@ -122,7 +122,7 @@ fn is_member(peer: &Peer) -> bool {
 }
 
 impl Task {
-    /// Sets a stopped task's claim to the mode `available` if its run has no ledger row, because `external` tells
+    /// Sets a stopped task's claim to the mode `available` if its run has no row, because `external` tells
     /// peers that the row exists. Call this before the claim is published.
     pub(crate) fn mark_if_without_row(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref_mut().filter(|it| env.imports_kind(&it.spec.kind))
@@ -233,7 +233,7 @@ impl Task {
     }
 }
 
-/// The first stage in which a run in this phase gets its row. Cancelled runs come last, because the ledger passes their
+/// The first stage in which a run in this phase gets its row. Cancelled runs come last, because the store passes their
 /// cancel on to their children.
 const fn import_stage_of(phase: &Phase) -> ImportStage {
     match phase {
@@ -279,7 +279,7 @@ impl Machine {
         let phases = match env.config.import {
             // Import failed runs while calls are blocked, or a late write could overwrite a retry.
             ImportStage::Copying => &[Phase::Failed][..],
-            // A peer without an external store would forget the runs.
+            // A peer without a store would forget the runs.
             ImportStage::Done if env.peers_without_store().next().is_some() => return,
             ImportStage::Finishing | ImportStage::Done => {
                 &[Phase::Failed, Phase::Finished, Phase::Cancelled]
@@ -386,7 +386,7 @@ impl Machine {
             _ if !stage.is_importing() => false,
             _ if env.import.is_catching_up => is_complete,
             // A draining node waits, or the tasks that it has released would get no rows before the switch to the
-            // ledger.
+            // store.
             _ if env.drain.is_some() && !env.has_peer_past_stage(stage) => false,
             // Follow a peer that has seen this stage complete, or new work could block users' calls here forever.
             _ => has_lasted || (env.import.was_done && env.has_peer_past_stage(stage)),

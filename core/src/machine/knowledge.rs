@@ -79,10 +79,10 @@ impl Task {
         self.expect_tombstone(env, &dropped);
         // Only an end record's publisher knows its true age, so drop the copy here when the expired claim is removed.
         let is_expired = dropped.output_expired && self.claims.is_empty();
-        // Likewise drop an end that is in the ledger, in case its tombstone was lost. Otherwise this node would refuse
+        // Likewise drop an end that is in the store, in case its tombstone was lost. Otherwise this node would refuse
         // every takeover of a released claim, and its peers would ask forever.
         let is_retired = dropped.phase.is_terminal()
-            && self.is_in_ledger(env)
+            && self.is_in_store(env)
             && self.active_local().is_none()
             && !self.claims.iter().any(|claim| claim.phase.is_terminal());
         if (is_expired || is_retired)
@@ -94,7 +94,7 @@ impl Task {
         }
         // Drop leftover checkpoints: a replica that missed the run's tombstone sees only that the claim is retracted.
         if self.claims.is_empty()
-            && self.is_in_ledger(env)
+            && self.is_in_store(env)
             && self.found_on_disk.is_none()
             && self.end.is_none()
             && self.branches.remove(&dropped.run).is_some()

@@ -195,9 +195,9 @@ pub(crate) struct Handover {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     Here(u64),
-    /// A call on this node for a task that has slept in the external store.
+    /// A call on this node for a task that has slept in the store.
     Waking(u64),
-    /// A call on this node for a run that this node has fetched by polling the external store.
+    /// A call on this node for a run that this node has fetched by polling the store.
     Polled {
         call: u64,
         is_quiet: bool,

@@ -1,4 +1,4 @@
-//! Quiet runs: a run that a busy node has fetched from the external store stays out of gossip, because its row names
+//! Quiet runs: a run that a busy node has fetched from the store stays out of gossip, because its row names
 //! the node (Rule 30).
 
 use std::time::Duration;
@@ -41,7 +41,7 @@ impl Task {
         !self.is_in_use()
             && !self.may_miss_previous_run(env, spec)
             && self.is_undisturbed(env)
-            && env.config.uses_ledger()
+            && env.config.uses_store()
             && !env.config.import.is_importing()
             && env.allows_quiet_runs()
     }
@@ -92,7 +92,7 @@ impl Task {
         }
     }
 
-    /// Ends a run that never entered gossip, leaving only a tombstone. The external store has the end record.
+    /// Ends a run that never entered gossip, leaving only a tombstone. The store has the end record.
     pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
         self.close_claim(env, FinalPhase::FINISHED);
         self.report_owner(env);

@@ -205,7 +205,7 @@ impl Machine {
         self.env.free_slots() == 0
     }
 
-    /// Whether this node takes a task that wakes in the external store. No free slot is needed.
+    /// Whether this node takes a task that wakes in the store. No free slot is needed.
     pub fn accepts_waking_tasks(&self) -> bool {
         let env = &self.env;
         self.state() == NodeState::Up

@@ -1,4 +1,4 @@
-//! Decides when to evict a session: to make the external store unassign that session's runs (Rule 30).
+//! Decides when to evict a session: to make the store unassign that session's runs (Rule 30).
 //!
 //! Each session increments a heartbeat counter in the store every second. The counter only decides when to evict:
 //! safety rests on the epochs, by which the store accepts writes. Stalls are measured in this node's own answered

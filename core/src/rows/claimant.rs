@@ -1,4 +1,4 @@
-//! Gets the external store's grant (permission to write the row) for a task that gossip has given to this node.
+//! Gets the store's grant (permission to write the row) for a task that gossip has given to this node.
 
 use std::mem::take;
 use std::time::Duration;

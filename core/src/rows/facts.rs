@@ -37,7 +37,7 @@ pub enum GossipedState {
     Released,
     /// The run is paused, parked or quarantined.
     Halted,
-    /// The run sleeps in the external store.
+    /// The run sleeps in the store.
     Asleep,
     /// The claim has lost a conflict.
     Superseded,
@@ -61,7 +61,7 @@ impl GossipedState {
     }
 }
 
-/// A name's row in the external store.
+/// A name's row in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     pub run: Uuid,

@@ -29,7 +29,7 @@ pub enum Input {
     Placed(Name, PlacementResult),
     /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::ReleaseAndReport`].
     Released,
-    /// The external store has sent a notification that it may have new work.
+    /// The store has sent a notification that it may have new work.
     Notified,
     TaskStarted,
     /// The time [`Wait::until`] has come.
@@ -61,7 +61,7 @@ pub enum Output {
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
     /// Carry out the placement's steps in the background, and reply with [`Input::Placed`].
     Place(Spec, Placement),
-    /// End the run in the external store with this error.
+    /// End the run in the store with this error.
     FailRun(Name, Uuid, String),
     /// Make these tasks read their inboxes. `None` means all tasks.
     RefreshSignals(Option<Vec<Name>>),
@@ -81,9 +81,9 @@ pub enum Output {
     ReviewPauses,
     /// Run a [`ClaimReview`](super::stale::ClaimReview) for each claim of these peers, in the background.
     ReviewClaims(BTreeSet<SessionId>),
-    /// Ask the external store whether each local task may still write its row.
+    /// Ask the store whether each local task may still write its row.
     CheckGrants,
-    /// Tell the tasks that the external store has answered the heartbeat that was sent at this boot time.
+    /// Tell the tasks that the store has answered the heartbeat that was sent at this boot time.
     AnnounceBeat {
         sent_at: Time,
         reachable: BTreeSet<String>,
@@ -148,7 +148,7 @@ pub struct KindCapacity {
     pub is_shared: bool,
 }
 
-/// A request to the external store for work. The library's `store::Poll` has details on the fields.
+/// A request to the store for work. The library's `store::Poll` has details on the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Poll {
     /// Increment this session's heartbeat counter.
@@ -177,7 +177,7 @@ pub struct Poll {
 pub struct Answer {
     /// When the answer arrived, on the clock of the runtime's timers.
     pub received_at: Time,
-    /// The external store's generation, which changes with each failover.
+    /// The store's generation, which changes with each failover.
     pub generation: u64,
     /// Each session's heartbeat counter.
     pub counters: Vec<(String, u64)>,
@@ -249,7 +249,7 @@ pub struct ClusterSurvey {
     pub silence_floor: Duration,
     /// A port that refuses connections counts as evidence of a death.
     pub trusts_refusals: bool,
-    /// This node has tasks that have rows in the external store.
+    /// This node has tasks that have rows in the store.
     pub has_tasks: bool,
     pub is_draining: bool,
     /// Since the last survey, a task has stopped here because it lost to another claim.

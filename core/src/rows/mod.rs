@@ -1,6 +1,6 @@
-//! The state machine that reconciles the rows of an external store with gossip (Rule 30).
+//! The state machine that reconciles the rows of a store with gossip (Rule 30).
 //!
-//! In this module, "the store" is always the external one, which has one *row* for each name. The store's answers,
+//! The store has one *row* for each name. The store's answers,
 //! restored links and time go in. Polls, claims and releases come out. Start reading at [`Reconciler`]. Work that waits
 //! for other answers has a separate state, so that it neither delays a poll nor waits for one:
 //!

@@ -13,7 +13,7 @@ pub enum Owner {
     HaltedOnNode,
     /// The task is on its way to a node.
     NextNode,
-    /// The task sleeps in the external store.
+    /// The task sleeps in the store.
     AsleepInStore,
     /// The run has ended on the node of the winning claim. If `may_be_outdated` is set, check [`row_overrules_end`].
     LastNode { may_be_outdated: bool },
@@ -104,7 +104,7 @@ impl Observer {
     }
 }
 
-/// Whether a retry or a later run is open in the external store or the queue, although gossip still shows an end.
+/// Whether a retry or a later run is open in the store or the queue, although gossip still shows an end.
 pub fn row_overrules_end(run: Option<Uuid>, end: GossipedRun, row: &Row) -> bool {
     // The cluster's own queue learns of an end later than gossip, so its open row of the same run proves nothing.
     let is_later = end.has_row || row.run != end.run;

@@ -1,4 +1,4 @@
-//! Brings a run that the external store has assigned to this node into gossip, which may be out of date.
+//! Brings a run that the store has assigned to this node into gossip, which may be out of date.
 
 use std::mem::replace;
 use std::time::Duration;

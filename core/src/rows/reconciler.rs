@@ -1,4 +1,4 @@
-//! When a node polls its external store, what it asks for, and what it does with the answer.
+//! When a node polls its store, what it asks for, and what it does with the answer.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ pub struct Reconciler {
     quick_beat_at: Time,
     /// The earliest time of a poll that only looks for commands.
     command_poll_at: Time,
-    /// When the next run in the external store becomes due.
+    /// When the next run in the store becomes due.
     next_work_at: Option<Time>,
 }
 

@@ -3,7 +3,7 @@
 //! A claim can arrive over a link ahead of gossip. If the link then breaks and the run ends or falls asleep, this node
 //! never learns of it, because gossip retracts no claim that it has never shown. The node would look for the task in
 //! the wrong place, and could not put it to sleep itself. It would also take an ended run over when its owner leaves,
-//! and repeat it if the external store has deleted its row by then.
+//! and repeat it if the store has deleted its row by then.
 
 use std::time::Duration;
 

@@ -58,7 +58,7 @@ impl Machine {
         self.env.boot.check
     }
 
-    /// Whether this node's readiness check allows it to fetch tasks of a kind from the external store.
+    /// Whether this node's readiness check allows it to fetch tasks of a kind from the store.
     pub fn may_fetch(&self, kind: &Kind) -> bool {
         let has_kind = |node: Candidate<'_>| node.record.kinds.contains_key(kind);
         match self.check() {

@@ -73,7 +73,7 @@ impl Task {
         if self.claims.is_empty()
             && !retracted.output_expired
             && retracted.phase != Phase::Superseded
-            && !self.is_in_ledger(env)
+            && !self.is_in_store(env)
             && env.retired.missed_ends.names.len() < env.config.max_names
         {
             let until = env.now.at + env.config.timing.silence_floor * 2;

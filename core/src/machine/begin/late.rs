@@ -87,7 +87,7 @@ impl Task {
     }
 
     /// Reports the state on this disk as lost if the cluster resumed without this node. The run has since ended or
-    /// moved into the external store, so no owner reconciles that state.
+    /// moved into the store, so no owner reconciles that state.
     pub(crate) fn report_late_state(&self, env: &mut Env) {
         let in_store = &env.config.last_stop.kinds_in_store;
         let had_state =

@@ -8,7 +8,7 @@
 //! 4. `Running`: `recover` starts the loop.
 //!
 //! Start reading at `Task::on_run`, and continue at `Task::claim`. Before a start, `last_run` chooses the peers to ask
-//! about the name's last run, and `share` limits how many runs a node claims by polling the external store.
+//! about the name's last run, and `share` limits how many runs a node claims by polling the store.
 //!
 //! `boot` and `found` resume tasks from disk, `restart` makes them wait for the nodes that stopped last, and `late`
 //! handles a node that returns after that wait. `check` keeps tasks away from a node whose service is not ready.

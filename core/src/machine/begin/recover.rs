@@ -165,7 +165,7 @@ impl Task {
                 _ => self.fetch_checkpoint(env, best),
             };
         }
-        // Pass `Origin::Initial`, because the loop itself loads the state from the external store (Rule 30).
+        // Pass `Origin::Initial`, because the loop itself loads the state from the store (Rule 30).
         if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
             return self.start_loop(env, io::Origin::Initial);
         }

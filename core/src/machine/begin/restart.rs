@@ -87,7 +87,7 @@ impl Env {
         self.restart.missing_nodes().cloned().collect()
     }
 
-    /// Whether a new run must wait for an absent node whose disk may have its name. Kinds in the external store do not.
+    /// Whether a new run must wait for an absent node whose disk may have its name. Kinds in the store do not.
     pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
         self.restart.missing_nodes().next().is_some() && !self.config.is_in_store(kind)
     }
@@ -283,7 +283,7 @@ impl Task {
     /// Whether an absent node may have a later command or end, which would overrule a command given now.
     pub(crate) fn delays_commands(&self, env: &Env) -> bool {
         let is_held = self.claims.iter().any(|claim| claim.phase.holds_name());
-        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.uses_ledger())
+        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.uses_store())
     }
 
     /// Reports a run that is about to resume although an awaited node has not returned.

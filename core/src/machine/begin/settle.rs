@@ -491,8 +491,8 @@ impl Task {
     fn may_be_on_a_disk(&self, env: &Env, local: &Local, reported: NameHistory) -> bool {
         let past = env.boot.name_history(env.now.at, env.config.timing.boot_wait).max(reported);
         let begun = |claim: &Claim| claim.run == local.draft.run && claim.phase.is_active_owner();
-        // The external store's ledger would know of an existing run.
-        let has_row = env.config.has_ledger && env.config.is_in_store(&local.spec.kind);
+        // The store would know of an existing run.
+        let has_row = env.config.has_store && env.config.is_in_store(&local.spec.kind);
         ((past == NameHistory::Awaited && !has_row) || env.delays_new_run(&local.spec.kind))
             && !planted(Bug::FilesOfOthersIgnored)
             && local.arrival.cause != Cause::Boot

@@ -1,4 +1,4 @@
-//! Decides how many new runs a node may claim for itself, bypassing placement, when it polls the external store.
+//! Decides how many new runs a node may claim for itself, bypassing placement, when it polls the store.
 
 use crate::ids::Kind;
 use crate::machine::Machine;
@@ -11,7 +11,7 @@ impl Machine {
         self.env.load_now().running as usize
     }
 
-    /// How many runs of a kind this node may claim for itself at its next poll of the external store.
+    /// How many runs of a kind this node may claim for itself at its next poll of the store.
     pub fn share_of_poll(&self, kind: &Kind) -> PollShare {
         let env = &self.env;
         let me = env.as_candidate(env.load_now());

@@ -107,10 +107,9 @@ impl Task {
             let ended = standing.is_some_and(|claim| claim.phase.is_terminal());
             let superseded = self.claims.highest().is_some_and(|c| c.phase == Phase::Superseded);
             let forgotten = ended && !self.is_retained(env);
-            // A node that joins or stalls while a run moves to the external store has the run's spec, but no claim or
+            // A node that joins or stalls while a run moves to the store has the run's spec, but no claim or
             // tombstone. Treat that run as ended here, because the store will hand it, or a later run, out again.
-            let has_left =
-                standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_ledger(env);
+            let has_left = standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_store(env);
             if !(superseded || forgotten || ((ended || has_left) && again)) {
                 let result = self.join_run(run, &spec.kind);
                 return env.reply_to(caller, result);
@@ -148,10 +147,10 @@ impl Task {
             return env.reply_to_all(callers, Err(env.no_majority_error()));
         }
         let last = self.last_run_id().max(env.tombstone(&self.name).map(|retired| retired.run));
-        // Gossip may show a departed node's pause long after the run was resumed and moved to the external store. A
+        // Gossip may show a departed node's pause long after the run was resumed and moved to the store. A
         // higher run number keeps that command from applying again.
         let commanded = self.command.as_deref().map(|desired| desired.run);
-        let returns = |run: &RunId| env.config.has_ledger && run.uuid == spec.run.uuid;
+        let returns = |run: &RunId| env.config.has_store && run.uuid == spec.run.uuid;
         let last = last.max(commanded.filter(returns));
         // Reuse the number of a withdrawn run, so that the new run does not outrank the winner, which may be running.
         let has_withdrawn = |run| {
@@ -322,7 +321,7 @@ impl Task {
         }
     }
 
-    /// Whether a task that wakes from the external store may be claimed here now, and then wait for a slot.
+    /// Whether a task that wakes from the store may be claimed here now, and then wait for a slot.
     fn may_wake_here(&self, env: &Env, spec: &Spec, callers: &[Caller]) -> bool {
         callers.iter().any(|caller| matches!(caller, Caller::Waking(_)))
             && env.health.blocked_by.is_none()

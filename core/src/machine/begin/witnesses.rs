@@ -25,7 +25,7 @@ pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
 impl Task {
     /// The peers to ask about a new run, or `None` if all peers must be asked.
     pub(crate) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
-        // If the name had a run, ask all peers: the unasked would still report that run, unless they read the ledger.
+        // If the name had a run, ask all peers: the unasked would still report that run, unless they read the store.
         let is_new = || {
             !self.is_in_use()
                 && self.rare.askers.is_empty()

@@ -21,7 +21,7 @@ use crate::message::Message;
 use crate::record::NodeRecord;
 use crate::time::Time;
 
-/// The memory for tombstones of runs that a ledger records: about 30,000 of them. Late gossip of a run is recognised
+/// The memory for tombstones of runs that a store records: about 30,000 of them. Late gossip of a run is recognised
 /// for as long as its tombstone lasts.
 const CACHE_BYTES: usize = 4 << 20;
 /// The buckets swept in one tick, so that a pass over all of them takes under a minute.

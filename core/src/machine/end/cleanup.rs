@@ -49,7 +49,7 @@ impl Task {
         }
         if env.has_living_parent(&self.name)
             || self.has_declared_end(env)
-            || (self.is_failed_with_undos() && !self.is_in_ledger(env))
+            || (self.is_failed_with_undos() && !self.is_in_store(env))
         {
             return NodeRecord::MAX_RETENTION;
         }
@@ -495,13 +495,13 @@ impl Task {
             return;
         }
         let timing = &env.config.timing;
-        let is_remembered = tombstone.is_some() || self.is_in_ledger(env) && env.may_retire();
+        let is_remembered = tombstone.is_some() || self.is_in_store(env) && env.may_retire();
         let keep_for =
             if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
         let due = *self.rare.unused_since.get_or_insert(env.now.at) + keep_for;
         if env.now.at < due {
             // Check again soon: once this node may retire runs, as after joining, the shorter `keep_for` applies.
-            let again = self.is_in_ledger(env).then(|| env.now.at + timing.silence_floor);
+            let again = self.is_in_store(env).then(|| env.now.at + timing.silence_floor);
             return env.set_alarm(&self.name, again.map_or(due, |again| again.min(due)));
         }
         self.forget(env);

@@ -1,4 +1,4 @@
-//! How long a failed run is kept without a ledger (Rule 12): until it is retried, replaced or dismissed, and then for
+//! How long a failed run is kept without a store (Rule 12): until it is retried, replaced or dismissed, and then for
 //! the retention. A kind with a retention of its own keeps its failures only for that time.
 //!
 //! A dismissal does not name its failure (`archive/dismissal.rs`), so the failure looks for it: a whole end whenever
@@ -123,9 +123,7 @@ impl Task {
         let end = self.end.as_deref().filter(|end| end.claim.phase == Phase::Failed)?;
         let kind = &self.spec_of(end.claim.run).or(self.spec.as_ref())?.kind;
         let replaces = |claim: &Claim| claim.is_established() && claim.run > end.claim.run;
-        if !env.keeps_failures_of(kind)
-            || self.is_in_ledger(env)
-            || self.claims.iter().any(replaces)
+        if !env.keeps_failures_of(kind) || self.is_in_store(env) || self.claims.iter().any(replaces)
         {
             return None;
         }

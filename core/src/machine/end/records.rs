@@ -1,4 +1,4 @@
-//! A flow's record (`FlowRecord`) when no ledger stores it: it travels with the run's end, and then with its tombstone.
+//! A flow's record (`FlowRecord`) when no store keeps it: it travels with the run's end, and then with its tombstone.
 
 use bytes::Bytes;
 
@@ -16,14 +16,14 @@ impl Task {
         }
     }
 
-    /// Returns the encoded flow record of the run that is ending here. `None` if a ledger keeps the record.
+    /// Returns the encoded flow record of the run that is ending here. `None` if a store keeps the record.
     pub(super) fn take_flow_record(&mut self, env: &Env, phase: &Phase) -> Option<Bytes> {
         let local = self.local.as_deref_mut()?;
         let last =
             || FlowRecord::from_checkpoint(local.latest.as_deref()?, local.latest_state.as_ref());
         let mut record = local.flow_record.take().map(|record| *record).or_else(last)?;
         let run = local.draft.run;
-        if self.is_in_ledger(env) {
+        if self.is_in_store(env) {
             return None;
         }
         if *phase == Phase::Failed {
@@ -59,7 +59,7 @@ impl Machine {
         }
     }
 
-    /// The commands that a run without a ledger has been given.
+    /// The commands that a run without a store has been given.
     pub fn commands(&self, name: &Name, run: RunId) -> CommandLog {
         self.tasks.get(name).map(|task| task.commands(&self.env, run)).unwrap_or_default()
     }

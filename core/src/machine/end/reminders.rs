@@ -1,7 +1,7 @@
-//! Relays tombstones to new peers, for tasks that the external store's ledger records (Rule 30).
+//! Relays tombstones to new peers, for tasks that the store records (Rule 30).
 //!
 //! Gossip shows the claims of a departed node to each node that joins, for `dead_node_grace`. If such a task has since
-//! gone to sleep in the external store, the new node would wait for the task, or take it over. So every node that drops
+//! gone to sleep in the store, the new node would wait for the task, or take it over. So every node that drops
 //! such a claim keeps the tombstone that long, and sends it over each new link.
 
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl Task {
     /// Until when a new node leaves a departed node's claim alone, because a tombstone may be on its way.
     pub(crate) fn tombstone_wait_until(&self, env: &Env, claim: &Claim) -> Option<Time> {
         let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
-        let may_sleep = self.is_in_ledger(env) && env.is_void(claim) && !was_met;
+        let may_sleep = self.is_in_store(env) && env.is_void(claim) && !was_met;
         env.boot
             .up_since()
             .filter(|_| may_sleep)

@@ -41,7 +41,7 @@ impl Task {
         if (&claim.session, claim.run) == (&tombstone.session, tombstone.run) {
             return;
         }
-        // The external store may have granted the peer the task, so drop the tombstone and let the store decide.
+        // The store may have granted the peer the task, so drop the tombstone and let it decide.
         if tombstone.in_ledger {
             env.unarchive(&self.name);
         } else {
@@ -49,12 +49,12 @@ impl Task {
         }
     }
 
-    /// For a task that a ledger records: drops an old end that no node publishes. A replica whose process was suspended
+    /// For a task that a store records: drops an old end that no node publishes. A replica whose process was suspended
     /// can miss both the terminal claim and the tombstone, and would then refuse every claim for ever.
     fn drop_unpublished_end(&mut self, env: &mut Env) {
         let is_old = |end: &&End| env.now.at.since(end.ended_at) >= env.config.timing.convergence();
         if let Some(run) = self.end.as_deref().filter(is_old).map(|end| end.claim.run)
-            && self.is_in_ledger(env)
+            && self.is_in_store(env)
             && self.active_local().is_none()
             && !self.claims.iter().any(|claim| claim.phase.is_terminal())
         {
@@ -79,8 +79,8 @@ impl Task {
         }
         let (mut claim, spec) = (tombstone.claim(), tombstone.spec());
         claim.terms = env.config.takeover_terms(&spec.kind);
-        if env.config.has_ledger && claim.terms.mode == Mode::External {
-            // The run ended outside the external store, which has no row for it until it is imported.
+        if env.config.has_store && claim.terms.mode == Mode::External {
+            // The run ended outside the store, which has no row for it until it is imported.
             claim.terms.mode = Mode::Available;
         }
         let output = tombstone.body.as_ref().and_then(|body| body.output.clone());

@@ -16,7 +16,7 @@ use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// The tombstone of a ledger's run keeps an output of up to this many bytes, so that the nodes can
+/// The tombstone of a store's run keeps an output of up to this many bytes, so that the nodes can
 /// store it again after a database failover.
 pub(crate) const MAX_CACHED_OUTPUT: usize = 1024;
 /// A child's tombstone keeps args of up to this many bytes, by which a fan-out finds the child.
@@ -52,8 +52,8 @@ pub(crate) struct EndAccounting {
 }
 
 impl Task {
-    /// Whether the external store's ledger records the task once it has left gossip.
-    pub(crate) fn is_in_ledger(&self, env: &Env) -> bool {
+    /// Whether the store records the task once it has left gossip.
+    pub(crate) fn is_in_store(&self, env: &Env) -> bool {
         let is_external = match (self.local.as_deref(), &self.spec) {
             (Some(local), _) if local.draft.terms.mode == Mode::External => true,
             // This node runs the task in another mode, so the store has no row for it until it is imported.
@@ -61,14 +61,14 @@ impl Task {
             (_, Some(spec)) => env.config.mode_of(&spec.kind) == Mode::External,
             (_, None) => false,
         };
-        env.config.uses_ledger() && is_external
+        env.config.uses_store() && is_external
     }
 
     pub(crate) fn update_end_counts(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
         let is_unretired = self.end_copies().is_some()
             && self.rare.retiring.is_none()
-            && !self.is_in_ledger(env)
+            && !self.is_in_store(env)
             && !self.is_failed_with_undos()
             && !self.has_declared_end(env);
         let counted = EndAccounting {
@@ -104,7 +104,7 @@ impl Task {
 
     pub(crate) fn retire_if_due(&mut self, env: &mut Env) {
         let Some(at) = self.published_end_at() else { return self.rare.retiring = None };
-        let in_ledger = self.is_in_ledger(env);
+        let in_ledger = self.is_in_store(env);
         if !(in_ledger || self.rare.retiring.is_some()) || !env.may_retire() {
             return;
         }
@@ -149,7 +149,7 @@ impl Task {
             _ if claim.run > mine.run => false,
             // A node that misses the tombstone would see only this failure, without its state.
             Phase::Failed
-                if claim.run == mine.run && env.is_void(claim) && self.is_in_ledger(env) =>
+                if claim.run == mine.run && env.is_void(claim) && self.is_in_store(env) =>
             {
                 false
             }
@@ -157,7 +157,7 @@ impl Task {
                 claim.phase == mine.phase && claim.epoch <= mine.epoch || mine.outranks(claim)
             }
             _ if claim.phase.holds_name() || env.is_void(claim) => false,
-            _ => !claim.outranks(mine) || self.is_in_ledger(env),
+            _ => !claim.outranks(mine) || self.is_in_store(env),
         };
         self.calls.is_none()
             && self.rare.pending_branch.is_none()
@@ -177,7 +177,7 @@ impl Task {
             return;
         }
         match output {
-            output if self.is_in_ledger(env) => {
+            output if self.is_in_store(env) => {
                 self.retire_end(env, output.filter(|it| it.len() <= MAX_CACHED_OUTPUT));
             }
             Some(state) if state.len() > limits::OUTPUT => {
@@ -202,7 +202,7 @@ impl Task {
     /// A tombstone for this node's claim, with an age of zero and without an output.
     pub(crate) fn make_tombstone(&self, env: &Env) -> Option<Tombstone> {
         let local = self.local.as_deref()?;
-        let (claim, in_ledger) = (local.claim(), self.is_in_ledger(env));
+        let (claim, in_ledger) = (local.claim(), self.is_in_store(env));
         let is_deleted = claim.is_deletion();
         let last = self.rare.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
@@ -268,7 +268,7 @@ impl Task {
         if self.has_stale_sleep_tombstone(env) {
             env.agenda.dirty.insert(self.name.clone());
         }
-        // If a ledger records the task, the external store stops this node's outdated run, so nothing is done here.
+        // If a store records the task, it stops this node's outdated run, so nothing is done here.
         if !tombstone.in_ledger {
             self.restore_end(env, tombstone);
             self.purge_when_stopped = true;
@@ -387,7 +387,7 @@ impl Env {
         is_member && self.members.has_all_records()
     }
 
-    /// How long the end of a ledger's run waits before it is retired, so that callers get its output from memory.
+    /// How long the end of a store's run waits before it is retired, so that callers get its output from memory.
     pub(crate) fn retire_delay(&self) -> Duration {
         let is_crowded = self.known.name_count >= self.config.max_names / 2;
         if is_crowded || self.drain.is_some() {

@@ -86,7 +86,7 @@ impl Task {
             env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
         // A flow's record lists each retry, so a flow needs the command too.
         let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
-            && !self.is_in_ledger(env)
+            && !self.is_in_store(env)
             && !self.is_cancelled(run);
         if (was_retired && !self.is_cancelled(run)) || is_logged {
             let lowest = if was_retired { env.now.unix_secs() } else { 1 };

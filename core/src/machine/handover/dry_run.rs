@@ -25,7 +25,7 @@ pub struct DrainForecast {
     pub only_copies: Vec<Name>,
     /// Whether another node stays that can hold copies.
     pub has_remaining_peer: bool,
-    /// Whether an external store keeps all of this node's tasks.
+    /// Whether a store keeps all of this node's tasks.
     pub is_all_in_store: bool,
     /// Whether this node has a data directory.
     pub has_disk: bool,

@@ -10,7 +10,7 @@ use crate::ids::{Kind, Name};
 use crate::machine::{Env, Machine};
 
 impl Machine {
-    /// The failed runs that are not dismissed, and that no remaining node, disk or external store keeps.
+    /// The failed runs that are not dismissed, and that no remaining node, disk or store keeps.
     pub fn failures_only_in_memory(&self) -> BTreeSet<Name> {
         let env = &self.env;
         if env.config.durable || env.members.iter().any(|(_, peer)| env.may_hold_copies(peer)) {

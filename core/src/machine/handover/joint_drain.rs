@@ -66,7 +66,7 @@ fn takes_final_states(peer: &Peer) -> bool {
 }
 
 impl Env {
-    /// Whether the data directory, rather than an external store, keeps the states of some kind.
+    /// Whether the data directory, rather than a store, keeps the states of some kind.
     fn relies_on_disk(&self) -> bool {
         let has_other_mode = || self.config.modes().iter().any(|mode| *mode != Mode::External);
         self.config.durable

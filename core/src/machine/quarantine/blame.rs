@@ -48,7 +48,7 @@ impl Task {
             return self.deaths_after_claim(env, top, cause);
         }
         let mut deaths = self.deaths_on_disk(spec.run);
-        // A quiet run may never have been in gossip. Then only the external store shows that its process died.
+        // A quiet run may never have been in gossip. Then only the store shows that its process died.
         let dead = spec.context.as_ref().and_then(|it| it.abandoned_by.as_deref());
         if let Some(dead) = dead.filter(|_| cause == Cause::Start && deaths.is_empty()) {
             deaths.add(Death {

@@ -51,7 +51,7 @@ impl Task {
         false
     }
 
-    /// Quarantines a task that the external store has found to be a poison task. The task counts as having crashed this
+    /// Quarantines a task that the store has found to be a poison task. The task counts as having crashed this
     /// revision in an isolated retry, so `resume` or another revision tries it again.
     pub(super) fn quarantine_by_store(&mut self, env: &mut Env, why: String) {
         let (node, revision) =
@@ -74,7 +74,7 @@ impl Task {
         env.notify(Notice::Quarantined { name: self.name.clone(), why });
     }
 
-    /// Resets the task's start time. A wait for the external store does not show that the task is harmless, and another
+    /// Resets the task's start time. A wait for the store does not show that the task is harmless, and another
     /// node may have put the task to sleep during that wait.
     pub(super) fn on_row_granted(&mut self, env: &Env) {
         self.edit_local(|local| local.loop_state.started_at = env.now.at);

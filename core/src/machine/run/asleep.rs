@@ -1,4 +1,4 @@
-//! A task that sleeps for long leaves the cluster, and the external store keeps it until it is due (Rule 30).
+//! A task that sleeps for long leaves the cluster, and the store keeps it until it is due (Rule 30).
 
 use bytes::Bytes;
 
@@ -25,11 +25,11 @@ impl Task {
     }
 
     /// Whether the tombstone of an earlier sleep overrides the claim of the task that runs here, as after a stall or a
-    /// standby. The external store lets such a task run, but the peers drop its claim as late gossip.
+    /// standby. The store lets such a task run, but the peers drop its claim as late gossip.
     pub(crate) fn has_stale_sleep_tombstone(&self, env: &Env) -> bool {
         let running =
             self.local.as_deref().filter(|local| matches!(local.activity, Activity::Running));
-        let Some(local) = running.filter(|_| self.is_in_ledger(env)) else { return false };
+        let Some(local) = running.filter(|_| self.is_in_store(env)) else { return false };
         let ran = env.now.at.since(local.loop_state.started_at);
         env.tombstone(&self.name).is_some_and(|sleep| {
             sleep.phase == Phase::Released
@@ -40,7 +40,7 @@ impl Task {
         })
     }
 
-    /// Retires a task that has gone to sleep in the external store. If anything else has happened to the task
+    /// Retires a task that has gone to sleep in the store. If anything else has happened to the task
     /// meanwhile, this is an ordinary stop, and the next claim takes the task from the store again.
     pub(crate) fn on_slept(
         &mut self,

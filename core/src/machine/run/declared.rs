@@ -74,10 +74,10 @@ impl Task {
     /// Whether a live node declares the name. Its end then neither expires nor leaves gossip, or it would start again.
     pub(crate) fn has_declared_end(&self, env: &Env) -> bool {
         let is_declared = |spec: &Spec| env.is_declared(&spec.name, &spec.kind);
-        self.spec.as_ref().is_some_and(is_declared) && !self.is_in_ledger(env)
+        self.spec.as_ref().is_some_and(is_declared) && !self.is_in_store(env)
     }
 
-    /// Whether a cancel needs a loop, which puts the last state into the end for a retry. A ledger keeps it by itself.
+    /// Whether a cancel needs a loop, which puts the last state into the end for a retry. A store keeps it by itself.
     pub(crate) fn keeps_state_at_cancel(&self, env: &Env, local: &Local) -> bool {
         env.declares(&local.spec)
             && !env.config.is_in_store(&local.spec.kind)

@@ -3,7 +3,7 @@
 //! - Commits: start at `Task::on_committed` in `replicate`. `deliver` sends, `backpressure` paces, `keep` stores them.
 //!   `unacknowledged` handles commits that reach no peer, and `confirmable` those without a majority.
 //! - Commands: start at `Task::on_local_command` in `command`. `confirm` answers the caller, `store_commands` takes
-//!   commands from the external store, `children` passes a cancel on to child tasks, and `undo` runs the undos.
+//!   commands from the store, `children` passes a cancel on to child tasks, and `undo` runs the undos.
 //! - `parked` holds a task that is not to run, and `needs` says why. `unreadable` and `versions` handle mixed builds,
 //!   and `declared` the tasks that only some builds declare.
 //! - `backoff` records failed attempts, `failing` moves a task that keeps failing, and `asleep` retires a long sleeper.

@@ -127,7 +127,7 @@ impl Task {
     }
 
     /// Claims a paused or parked task again. If it never ran here, the session that handed it over is remembered,
-    /// because that session may still have the external store's grant long after gossip dropped its claim (Rule 30).
+    /// because that session may still have the store's grant long after gossip dropped its claim (Rule 30).
     fn claim_kept(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         let handed_over = self.local.as_deref().filter(|local| {
             env.config.is_in_store(&spec.kind)

@@ -1,4 +1,4 @@
-//! Commands from the external store. Gossip carries a copy, with the version from the run's row (Rule 23).
+//! Commands from the store. Gossip carries a copy, with the version from the run's row (Rule 23).
 
 use std::time::Duration;
 

@@ -186,7 +186,7 @@ impl Task {
     }
 
     /// Whether the name's run has failed with work that is not undone. Such an end neither expires nor leaves gossip,
-    /// unless the external store's ledger has it.
+    /// unless the store has it.
     pub(crate) fn is_failed_with_undos(&self) -> bool {
         self.claims.ended().or(self.end.as_deref().map(|end| &end.claim)).is_some_and(has_undos)
     }
@@ -200,7 +200,7 @@ impl Task {
     ) -> CommandTarget {
         match (self.find_command_target(env, run, run_command), self.claims.addressee()) {
             (CommandTarget::Ended(run, _), Some(end))
-                if run_command.is_cancel() && has_undos(end) && !self.is_in_ledger(env) =>
+                if run_command.is_cancel() && has_undos(end) && !self.is_in_store(env) =>
             {
                 CommandTarget::Live(run, Some(end.session.clone()))
             }
@@ -212,7 +212,7 @@ impl Task {
     pub(super) fn own_failure_with_undos(&self, env: &Env) -> Option<RunId> {
         let run = self.published_end_at().and(self.local.as_deref())?.draft.run;
         let stands = self.claims.owner().is_some_and(|end| end.run == run && has_undos(end));
-        (stands && !self.is_in_ledger(env)).then_some(run)
+        (stands && !self.is_in_store(env)).then_some(run)
     }
 
     fn failure_to_undo(&self, env: &Env) -> Option<RunId> {
@@ -242,9 +242,9 @@ impl Task {
     }
 
     /// Whether the name's next run has to wait until this run has undone its work or ended. If this run has failed with
-    /// pending undos, cancels it. The external store's ledger does both itself.
+    /// pending undos, cancels it. The store does both itself.
     pub(crate) fn delays_next_run(&mut self, env: &mut Env) -> bool {
-        let Some(last) = self.claims.addressee().filter(|_| !self.is_in_ledger(env)) else {
+        let Some(last) = self.claims.addressee().filter(|_| !self.is_in_store(env)) else {
             return false;
         };
         let (run, run_command) =

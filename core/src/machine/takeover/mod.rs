@@ -331,8 +331,8 @@ impl Task {
     /// Whether a gone session's claim can be dropped, because a live claim or an end has replaced it.
     fn may_drop_claim_of(&self, env: &Env, session: &SessionId, is_second_hand: bool) -> bool {
         let Some(dead) = self.claims.get(session) else { return false };
-        // The ledger has recorded this run's end, so do not wait for a tombstone: a lost one is never sent again.
-        if dead.phase.is_terminal() && dead.terms.mode == Mode::External && env.config.uses_ledger()
+        // The store has recorded this run's end, so do not wait for a tombstone: a lost one is never sent again.
+        if dead.phase.is_terminal() && dead.terms.mode == Mode::External && env.config.uses_store()
         {
             return true;
         }

@@ -357,7 +357,7 @@ fn a_start_that_yields_to_a_run_found_on_disk_is_never_shown_as_its_end() {
 
 #[test]
 fn pause_applies_to_a_run_that_the_store_hands_out_while_a_disk_has_it() {
-    let setup = Setup { has_ledger: true, mode: Mode::External, ..durable() };
+    let setup = Setup { has_store: true, mode: Mode::External, ..durable() };
     let mut it = Cluster::new(12, 2, setup.clone());
     let owner = it.world.runner("a");
     let machine = &mut it.world.nodes.get_mut(&owner).unwrap().machine;

@@ -58,8 +58,8 @@ enum Cluster {
     Small,
     /// Enough nodes for a start to ask only the witnesses.
     Large,
-    /// Nodes whose polls claim runs from a ledger, and start them quietly.
-    Ledger,
+    /// Nodes whose polls claim runs from a store, and start them quietly.
+    Store,
 }
 
 impl Cluster {
@@ -75,7 +75,7 @@ impl Cluster {
     fn setup(self, seed: u64) -> Setup {
         let setup = Setup { timing: timing(), durable: true, ..Setup::default() };
         match self {
-            Self::Ledger => setup.with_ledger(),
+            Self::Store => setup.with_store(),
             _ if Self::retires_at_once(seed) => setup.retiring(),
             _ => setup,
         }
@@ -92,7 +92,7 @@ impl Cluster {
     }
 }
 
-/// The last run of a name in the ledger.
+/// The last run of a name in the store.
 struct Row {
     spec: Spec,
     /// When a poll last claimed it.
@@ -158,7 +158,7 @@ impl Run {
         run.world.goal = if run.rng.random_bool(0.3) { 40 } else { 10_000 };
         match cluster {
             // Jobs of one step. Only the last outlasts `QUIET_PERIOD`.
-            Cluster::Ledger => {
+            Cluster::Store => {
                 run.world.goal = 1;
                 let steps = [MS * 20, MS * 200, S * 3, S * 6];
                 run.world.steps = TASKS.map(name).into_iter().zip(steps).collect();
@@ -197,7 +197,7 @@ impl Run {
         let at = self.any(&alive);
         let kinds = if self.fault_level == FaultLevel::ProcessesOnly { 11 } else { 19 };
         match self.rng.random_range(0..kinds) {
-            0..=3 if self.cluster == Cluster::Ledger => self.enqueue(&at, task),
+            0..=3 if self.cluster == Cluster::Store => self.enqueue(&at, task),
             0..=3 => {
                 let again = self.rng.random_bool(0.3);
                 self.note(format!("start {task} at {at} again={again}"));
@@ -295,7 +295,7 @@ impl Run {
         self.note(format!("boot {session}"));
     }
 
-    /// Whether the ledger has the end of a row's run.
+    /// Whether the store has the end of a row's run.
     fn has_ended(&self, row: &Row) -> bool {
         let Spec { name, run, .. } = &row.spec;
         let finished = self.world.finished.get(name).into_iter().flatten().map(|(run, _)| run);
@@ -323,7 +323,7 @@ impl Run {
         self.rows.insert(spec.name.clone(), Row { spec, claimed: self.world.now });
     }
 
-    /// The ledger assigns an open row again if no living node knows its run, as after a crash during a quiet run.
+    /// The store assigns an open row again if no living node knows its run, as after a crash during a quiet run.
     fn reassign_lost_rows(&mut self) {
         let is_known = |spec: &Spec| {
             let known = |node: &SessionId| self.world.nodes[node].machine.spec(&spec.name);
@@ -447,9 +447,9 @@ impl Run {
         }
     }
 
-    /// The tombstone of a name on each living node, unless a ledger answers for them.
+    /// The tombstone of a name on each living node, unless a store answers for them.
     fn tombstones(&self, task: &Name) -> Vec<Option<(RunId, Phase)>> {
-        let nodes = self.world.nodes.values().filter(|node| node.alive && !node.setup.has_ledger);
+        let nodes = self.world.nodes.values().filter(|node| node.alive && !node.setup.has_store);
         nodes.map(|node| node.machine.archives().get(task).map(|it| (it.run, it.phase))).collect()
     }
 
@@ -674,7 +674,7 @@ fn tasks_run_once_where_starts_ask_only_witnesses() {
 
 #[test]
 fn tasks_run_once_where_polls_start_them_quietly() {
-    for runs in explore_both(Cluster::Ledger, 20) {
+    for runs in explore_both(Cluster::Store, 20) {
         assert_reached(&runs, 50, |run| run.quiet_starts);
         assert_reached(&runs, 25, |run| run.quiet_ends);
     }

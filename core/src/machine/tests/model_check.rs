@@ -96,7 +96,7 @@ fn nothing_runs_twice_in_quorum() {
 }
 
 const ENDING: Bound = Bound { ends: 1, ..STEADY };
-/// The model's ledger records only the end, so it has no crash or partition, after which the row would decide.
+/// The model's store records only the end, so it has no crash or partition, after which the row would decide.
 const POLLED: Bound = Bound { mode: Mode::External, runs: 1, ..ENDING };
 
 #[track_caller]

@@ -776,7 +776,7 @@ fn a_pause_that_reaches_the_target_of_a_move_late_does_not_undo_the_resume_after
 
 #[test]
 fn task_that_arrived_paused_may_take_the_row_from_its_source_when_resumed() {
-    let setup = Setup { has_ledger: true, mode: crate::mode::Mode::External, ..Setup::default() };
+    let setup = Setup { has_store: true, mode: crate::mode::Mode::External, ..Setup::default() };
     let (mut world, source, others) = World::owned(7, 2, &setup);
     let target = &others[0];
     world.goal = 100_000;

@@ -20,8 +20,8 @@ fn setup() -> Setup {
     Setup::default().retiring()
 }
 
-fn with_ledger() -> Setup {
-    Setup::default().with_ledger()
+fn with_store() -> Setup {
+    Setup::default().with_store()
 }
 
 fn cluster(seed: u64, setup: &Setup) -> (World, Vec<SessionId>) {
@@ -74,7 +74,7 @@ fn assert_only_tombstones(world: &World) {
 #[test]
 fn ended_tasks_never_fill_max_names_and_leave_only_tombstones() {
     let voters = vec!["n0", "n1", "n2"];
-    for setup in [setup(), with_ledger(), Setup { mode: Mode::Quorum, voters, ..setup() }] {
+    for setup in [setup(), with_store(), Setup { mode: Mode::Quorum, voters, ..setup() }] {
         let (mut world, nodes) = cluster(1, &Setup { max_names: 19, ..setup });
         world.run_for(S);
         churn(&mut world, &nodes[0], 0..500);
@@ -143,8 +143,8 @@ fn run_joins_a_retired_run_until_it_expires_and_rerun_starts_the_next() {
 }
 
 #[test]
-fn run_of_the_ledger_starts_again_under_the_same_uuid() {
-    let (mut world, nodes) = cluster(3, &with_ledger());
+fn run_of_the_store_starts_again_under_the_same_uuid() {
+    let (mut world, nodes) = cluster(3, &with_store());
     churn(&mut world, &nodes[0], 0..1);
     let first = tombstone(&world, &nodes[1], "t0").unwrap();
     world.give(&nodes[1], Event::Run { call: 99, spec: first.spec(), is_rerun: false });
@@ -157,7 +157,7 @@ fn run_of_the_ledger_starts_again_under_the_same_uuid() {
 
 #[test]
 fn late_gossip_revives_no_retired_run() {
-    for setup in [setup(), with_ledger()] {
+    for setup in [setup(), with_store()] {
         let (mut world, nodes) = cluster(4, &setup);
         world.goal = 100;
         world.start(&nodes[0], "a");
@@ -295,9 +295,9 @@ fn full_archive_warns_once_and_refuses_no_work() {
 /// The partition heals before, while and after the end is retired.
 #[test]
 #[ignore = "slow"]
-fn replica_that_misses_a_tombstone_of_the_ledger_forgets_the_run() {
+fn replica_that_misses_a_tombstone_of_the_store_forgets_the_run() {
     for tenths in 0..50 {
-        let (mut world, owner, others) = World::owned(tenths.into(), 3, &with_ledger());
+        let (mut world, owner, others) = World::owned(tenths.into(), 3, &with_store());
         world.run_for(S * 2);
         world.isolate(&others[0]);
         world.run_for(S * 15);
@@ -341,7 +341,7 @@ fn older_run_that_withdrew_leaves_nothing_in_memory_or_on_disk() {
 
 #[test]
 fn replica_that_sees_only_the_retraction_drops_its_checkpoint() {
-    let (mut world, owner, others) = World::owned(8, 3, &with_ledger());
+    let (mut world, owner, others) = World::owned(8, 3, &with_store());
     world.run_for(S * 2);
     world.isolate(&others[0]);
     world.command(&owner, "a", RunCommand::Cancel);
@@ -353,8 +353,8 @@ fn replica_that_sees_only_the_retraction_drops_its_checkpoint() {
 }
 
 #[test]
-fn retracted_end_of_the_ledger_is_dropped_beside_a_released_claim() {
-    let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
+fn retracted_end_of_the_store_is_dropped_beside_a_released_claim() {
+    let (mut world, owner, others) = World::owned(7, 3, &with_store());
     let mut released = world.claim_of(&owner, "a").unwrap().clone();
     (released.session, released.phase) = (others[1].clone(), Phase::Released);
     world.blocked = Some(|_, _, message| matches!(message, Message::Retired { .. }));
@@ -372,7 +372,7 @@ fn retracted_end_of_the_ledger_is_dropped_beside_a_released_claim() {
 
 #[test]
 fn row_overrules_only_a_peers_claim_that_has_not_changed() {
-    let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
+    let (mut world, owner, others) = World::owned(7, 3, &with_store());
     world.run_for(S * 2);
     let mut survives = |at: &SessionId, phase| {
         let known = |world: &World| world.nodes[at].machine.claim_of(&owner, &name("a")).cloned();
@@ -390,7 +390,7 @@ fn row_overrules_only_a_peers_claim_that_has_not_changed() {
 #[test]
 fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
     for (age, began_later) in [(S * 5, true), (S, false)] {
-        let (mut world, owner, others) = World::owned(7, 3, &with_ledger());
+        let (mut world, owner, others) = World::owned(7, 3, &with_store());
         world.run_for(S * 2);
         let machine = &mut world.nodes.get_mut(&owner).unwrap().machine;
         let own = machine.update(&name("a"), |task, env| task.make_tombstone(env).unwrap());
@@ -406,11 +406,11 @@ fn loop_that_began_after_a_missed_sleep_steps_over_its_tombstone() {
     }
 }
 
-/// Nodes do not compare the tombstones of a ledger's runs, so a node that misses one never gets it.
+/// Nodes do not compare the tombstones of a store's runs, so a node that misses one never gets it.
 #[test]
-fn dead_nodes_end_is_dropped_without_its_tombstone_if_the_ledger_has_it() {
+fn dead_nodes_end_is_dropped_without_its_tombstone_if_the_store_has_it() {
     let timing = Timing { dead_node_grace: S * 30, ..short() };
-    let (mut world, nodes) = World::cluster_of(1, 5, &Setup { timing, ..with_ledger() });
+    let (mut world, nodes) = World::cluster_of(1, 5, &Setup { timing, ..with_store() });
     world.goal = 1;
     world.blocked = Some(|_, _, message| matches!(message, Message::Retired { .. }));
     world.start(&nodes[0], "a");

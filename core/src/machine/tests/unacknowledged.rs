@@ -239,7 +239,7 @@ fn a_crash_in_the_first_steps_without_replicas_or_with_another_policy_parks_noth
 
 #[test]
 fn no_alarm_with_a_store_or_on_a_single_node() {
-    let (mut world, _) = black_hole(&Setup::default().with_ledger());
+    let (mut world, _) = black_hole(&Setup::default().with_store());
     world.run_for(S * 30);
     assert_no_alarm(&world);
 

@@ -28,7 +28,7 @@ const NODES: usize = 3;
 /// The limits of one model check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound {
-    /// In `external` the nodes have a ledger, and a call of `run` is a busy node's poll that has claimed the run.
+    /// In `external` the nodes have a store, and a call of `run` is a busy node's poll that has claimed the run.
     pub mode: Mode,
     /// Whether messages from one node to another arrive in the order in which they were sent, or in any.
     pub in_order: bool,
@@ -81,7 +81,7 @@ pub(super) struct Cluster {
     drains: u8,
     runs: u8,
     ends: u8,
-    ledger_has_end: bool,
+    store_has_end: bool,
     /// Whether the passing of time has no further effect.
     is_quiescent: bool,
     observed: Observed,
@@ -134,7 +134,7 @@ impl Cluster {
             drains: bound.drains,
             runs: bound.runs,
             ends: bound.ends,
-            ledger_has_end: false,
+            store_has_end: false,
             is_quiescent: false,
             observed: Observed::default(),
         };
@@ -169,7 +169,7 @@ impl Cluster {
     fn run(&mut self, at: usize) {
         let spec = spec(at as u128 + 1, 0);
         let call = at as u64 + 1;
-        match self.nodes[at].has_ledger() {
+        match self.nodes[at].has_store() {
             true => self.give(at, Event::RunHere { call, spec, is_quiet: true }),
             false => self.give(at, Event::Run { call, spec, is_rerun: false }),
         }
@@ -280,7 +280,7 @@ impl Cluster {
             flying,
             self.partition,
             left,
-            self.ledger_has_end,
+            self.store_has_end,
             self.is_quiescent,
             &self.observed,
         ))
@@ -334,7 +334,7 @@ impl Bound {
             replicas: self.replicas,
             timing: time::timing(self.mode),
             mode: self.mode,
-            has_ledger: self.mode == Mode::External,
+            has_store: self.mode == Mode::External,
             voters: if self.mode == Mode::Quorum { vec!["n0", "n1", "n2"] } else { Vec::new() },
             ..setup().retiring()
         }

@@ -109,8 +109,8 @@ impl Node {
         self.machine.as_ref().is_some_and(|machine| machine.state() == NodeState::Up)
     }
 
-    pub(crate) fn has_ledger(&self) -> bool {
-        self.machine.as_ref().is_some_and(|machine| machine.env.config.has_ledger)
+    pub(crate) fn has_store(&self) -> bool {
+        self.machine.as_ref().is_some_and(|machine| machine.env.config.has_store)
     }
 
     pub(crate) fn tombstone(&self) -> Option<Tombstone> {
@@ -258,7 +258,7 @@ impl Cluster {
                 self.nodes[at].header = (state, version, watermark, released);
             }
             // A loop first claims its row, and runs no code if that has ended (Rule 30).
-            Action::Start { spec, lease, .. } if self.ledger_has_end => {
+            Action::Start { spec, lease, .. } if self.store_has_end => {
                 let (name, epoch, outcome) = (spec.name, lease.epoch, Outcome::Done(OUTPUT.into()));
                 follows.push_back((at, Event::Ended { name, epoch, outcome, last_state: None }));
             }
@@ -362,7 +362,7 @@ impl Cluster {
     pub(super) fn finish(&mut self, at: usize) {
         let Some(copy) = self.nodes[at].copy.take() else { return };
         let (name, epoch) = (copy.spec.name, copy.lease.epoch);
-        self.ledger_has_end = self.nodes[at].has_ledger();
+        self.store_has_end = self.nodes[at].has_store();
         self.give(
             at,
             Event::Ended { name, epoch, outcome: Outcome::Done(OUTPUT.into()), last_state: None },

@@ -105,8 +105,8 @@ impl Cluster {
 
     /// Whether exactly one copy is left, provided that the task was started and some node can run it. After an end none is, and all know why.
     fn has_one_copy(&self, bound: &Bound) -> bool {
-        // The ledger has the end before any node, and answers for a tombstone that a node has missed.
-        if self.ledger_has_end {
+        // The store has the end before any node, and answers for a tombstone that a node has missed.
+        if self.store_has_end {
             return self.copies() == 0;
         }
         if self.nodes.iter().any(Node::knows_end) {

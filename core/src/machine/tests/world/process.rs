@@ -51,7 +51,7 @@ pub(in super::super) struct Setup {
     pub max_names: usize,
     /// Its record is that of a release before 0.5.0.
     pub is_outdated: bool,
-    pub has_ledger: bool,
+    pub has_store: bool,
     pub max_ended_bytes: usize,
     pub kind_limit: Option<usize>,
     /// The kinds' own retention, after which their failures expire too.
@@ -87,7 +87,7 @@ impl Default for Setup {
             max_running: 1000,
             max_names: 100_000,
             is_outdated: false,
-            has_ledger: false,
+            has_store: false,
             max_ended_bytes: DEFAULT_BUDGET,
             kind_limit: None,
             kind_retention: None,
@@ -120,8 +120,8 @@ impl Setup {
         Self { max_names: 19, ..self }
     }
 
-    pub(in super::super) fn with_ledger(self) -> Self {
-        Self { has_ledger: true, mode: Mode::External, ..self }
+    pub(in super::super) fn with_store(self) -> Self {
+        Self { has_store: true, mode: Mode::External, ..self }
     }
 
     pub(in super::super) fn config(&self, me: SessionId, disk: &Disk, now: Time) -> MachineConfig {
@@ -188,7 +188,7 @@ impl Setup {
             stored_runs: if self.durable { stored.collect() } else { Vec::new() },
             last_alive_ms: disk.alive_ms,
             durable: self.durable,
-            has_ledger: self.has_ledger,
+            has_store: self.has_store,
             archive,
             trusts_refusals: self.known_dead,
             requires_majority: self.requires_majority,
