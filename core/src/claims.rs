@@ -91,8 +91,8 @@ impl Claims {
         // Ignore superseded runs, and runs that were only requested although the same job has already ended.
         let over =
             |claim: &Claim| self.iter().any(|end| end.run < claim.run && end.ends_run_of(claim));
-        let standing = self.iter().filter(|claim| claim.phase != Phase::Superseded && !over(claim));
-        let Some(newest) = standing.map(|claim| claim.run).max() else {
+        let current = self.iter().filter(|claim| claim.phase != Phase::Superseded && !over(claim));
+        let Some(newest) = current.map(|claim| claim.run).max() else {
             return self.highest();
         };
         self.iter()

@@ -432,10 +432,10 @@ pub struct Question {
     #[serde(default)]
     #[serde(rename = "from")]
     pub previous_owner: Option<SessionId>,
-    /// Asks for the task's crash count ([`Testimony`]), because the claimant never saw it run on the previous owner.
+    /// Asks for the task's crash count ([`CrashReport`]), because the claimant never saw it run on the previous owner.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "unseen")]
-    pub needs_testimony: bool,
+    pub needs_crash_report: bool,
 }
 
 /// A peer's answer to one `Question` (Rule 13).
@@ -468,9 +468,10 @@ pub struct Answer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "only")]
     pub only_copy_hash: Option<u64>,
-    /// Answers [`Question::needs_testimony`], if the peer saw the task run on the previous owner.
+    /// Answers [`Question::needs_crash_report`], if the peer saw the task run on the previous owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub testimony: Option<Box<Testimony>>,
+    #[serde(rename = "testimony")]
+    pub crash_report: Option<Box<CrashReport>>,
 }
 
 impl Answer {
@@ -483,7 +484,7 @@ impl Answer {
             known_claims: Vec::new(),
             newest_copy: None,
             only_copy_hash: None,
-            testimony: None,
+            crash_report: None,
             history: NameHistory::Unknown,
             deaths: Deaths::default(),
         }
@@ -492,7 +493,7 @@ impl Answer {
 
 /// The crashes that a peer would count against a task if it took the task over itself (Rule 28).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Testimony {
+pub struct CrashReport {
     pub strikes: u8,
     pub deaths: Deaths,
 }

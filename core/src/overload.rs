@@ -30,7 +30,7 @@ const MIN_RATE: usize = 10;
 /// until the loop has done it.
 #[derive(Clone, Debug, Default)]
 pub struct Overload {
-    period: Period,
+    period: LagPeriod,
     /// The longest lag of the last complete period.
     longest_lag: Duration,
     latest_lag: Duration,
@@ -42,7 +42,7 @@ pub struct Overload {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Period {
+struct LagPeriod {
     began_at: Time,
     late_for: Duration,
     longest_lag: Duration,
@@ -67,7 +67,7 @@ impl Overload {
             (self.is_overloaded, self.streak) = (is_bad, 0);
         }
         self.longest_lag = self.period.longest_lag;
-        self.period = Period { began_at: now, ..Period::default() };
+        self.period = LagPeriod { began_at: now, ..LagPeriod::default() };
     }
 
     /// The longest lag of the last one to two seconds.
@@ -104,7 +104,7 @@ pub enum Admission {
 /// Halves the rate of steps while the node is behind with its work, then raises it until no limit is needed.
 #[derive(Clone, Debug, Default)]
 pub struct StepRate {
-    limit: Option<Limit>,
+    limit: Option<StepRateLimit>,
     admitted_at: Time,
     adjusted_at: Time,
     /// The steps that have begun since the last adjustment.
@@ -114,7 +114,7 @@ pub struct StepRate {
 
 /// A limit on the rate of steps. Both fields are in steps per second.
 #[derive(Clone, Copy, Debug)]
-struct Limit {
+struct StepRateLimit {
     rate: usize,
     min_rate: usize,
 }
@@ -132,7 +132,8 @@ impl StepRate {
         if now.since(self.adjusted_at) >= ADJUST_INTERVAL {
             self.adjust(now);
         }
-        let steps = |limit: Limit| limit.rate.saturating_mul(passed.as_millis() as usize) / 1000;
+        let steps =
+            |limit: StepRateLimit| limit.rate.saturating_mul(passed.as_millis() as usize) / 1000;
         Some(self.limit.map(steps).map_or(Admission::All, Admission::Steps))
     }
 
@@ -141,10 +142,10 @@ impl StepRate {
         let used = (std::mem::take(&mut self.steps_begun) as u128 * 1000 / millis) as usize;
         self.limit = if std::mem::take(&mut self.was_behind) {
             let min = self.limit.map_or(MIN_RATE.max(used / MAX_SLOWDOWN), |limit| limit.min_rate);
-            Some(Limit { rate: min.max(used / 2), min_rate: min })
+            Some(StepRateLimit { rate: min.max(used / 2), min_rate: min })
         } else {
             let needed = self.limit.filter(|limit| used >= limit.rate / 4);
-            needed.map(|limit| Limit { rate: limit.rate + limit.rate / 2, ..limit })
+            needed.map(|limit| StepRateLimit { rate: limit.rate + limit.rate / 2, ..limit })
         };
     }
 }

@@ -3,17 +3,17 @@
 
 pub mod admission;
 pub mod gates;
+mod order;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use self::turns::{Turn, Turns};
+use self::order::{QueueOrder, QueuePosition};
 use super::claim::Spec;
 use super::family::{self, Bond, Parent};
 use super::ids::{Kind, Name, RunId};
@@ -116,7 +116,7 @@ pub struct Queue {
     follow_ups: BTreeMap<Name, Uuid>,
     cancelled: VecDeque<(Name, Uuid, Kind)>,
     /// The order in which the queued tasks start. Omits tasks that wait for the end of their name's live run.
-    turns: Turns,
+    order: QueueOrder,
     /// An index of the attached children in `Queue::queued`.
     children: BTreeMap<Parent, BTreeSet<Name>>,
 }
@@ -176,7 +176,7 @@ impl Queue {
 
     /// Whether at least `max` runs count against a key's concurrency limit.
     pub fn is_at_limit(&self, key: &Name, max: u32) -> bool {
-        self.turns.used_slots(key) >= max as usize
+        self.order.used_slots(key) >= max as usize
     }
 
     /// Whether a run counts against its key's concurrency limit.
@@ -273,8 +273,8 @@ impl Queue {
                 (Some(ObservedRun::Cancelled(run)), Some(of)) if run == *of => {
                     self.cancel(name, own);
                 }
-                (Some(ObservedRun::Live(_)), Some(_)) => self.turns.remove(*arrival, task),
-                (_, Some(_)) => self.turns.insert(*arrival, task),
+                (Some(ObservedRun::Live(_)), Some(_)) => self.order.remove(*arrival, task),
+                (_, Some(_)) => self.order.insert(*arrival, task),
                 (Some(seen @ ObservedRun::Live(_)), None) => self.mark_started(name, seen),
                 (Some(seen), None) if task.joins_any_run() => self.mark_started(name, seen),
                 (Some(seen @ ObservedRun::Ended(_)), None) if task.joins_retained_run() => {
@@ -303,33 +303,33 @@ impl Queue {
 
     /// Makes the tasks whose start time has come eligible to start. Returns the next start time.
     pub fn release_due(&mut self, now_ms: u64) -> Option<u64> {
-        while let Some(name) = self.turns.pop_due(now_ms) {
+        while let Some(name) = self.order.pop_due(now_ms) {
             if let Some((arrival, task)) = self.queued.get(&name) {
-                self.turns.insert(*arrival, task);
+                self.order.insert(*arrival, task);
             }
         }
-        self.turns.next_due_ms()
+        self.order.next_due_ms()
     }
 
     /// Blocks or unblocks the start of all tasks with a key. The block is not saved in checkpoints.
     pub fn set_key_closed(&mut self, key: &Name, is_closed: bool) {
-        self.turns.set_closed(key, is_closed);
+        self.order.set_closed(key, is_closed);
     }
 
     /// Like [`Self::set_key_closed`], for the tasks of one kind with the key.
     pub fn set_deferred(&mut self, kind: &Kind, key: &Name, is_deferred: bool) {
-        self.turns.set_deferred(kind, key, is_deferred);
+        self.order.set_deferred(kind, key, is_deferred);
     }
 
     /// Returns the task that starts next, apart from tasks of the `refused` kinds.
     pub fn next(&self, refused: &BTreeSet<Kind>) -> Option<&QueuedTask> {
-        self.get(self.turns.first_ready(refused)?.1)
+        self.get(self.order.first_ready(refused)?.1)
     }
 
     /// Whether a task that arrives now would be the next to start.
     pub fn would_be_next(&self, task: &QueuedTask) -> bool {
-        let turn = Turn::of(u64::MAX, task);
-        self.turns.first_ready(&BTreeSet::new()).is_none_or(|(first, _)| turn < first)
+        let position = QueuePosition::of(u64::MAX, task);
+        self.order.first_ready(&BTreeSet::new()).is_none_or(|(first, _)| position < first)
     }
 
     /// Merges the other side's copy after a partition. Keeps the tasks and the cancellations of both.
@@ -359,13 +359,13 @@ impl Queue {
 
     fn track(&mut self, name: Name, started: StartedRun) {
         self.untrack(&name);
-        started.key.iter().for_each(|key| self.turns.take_slot(key));
+        started.key.iter().for_each(|key| self.order.take_slot(key));
         self.started.insert(name, started);
     }
 
     fn untrack(&mut self, name: &Name) {
         if let Some(key) = self.started.remove(name).and_then(|started| started.key) {
-            self.turns.free_slot(&key);
+            self.order.free_slot(&key);
         }
     }
 
@@ -376,7 +376,7 @@ impl Queue {
     fn insert(&mut self, arrival: u64, task: QueuedTask) {
         let name = task.spec.name.clone();
         self.args_bytes += task.spec.args.len();
-        self.turns.insert(arrival, &task);
+        self.order.insert(arrival, &task);
         if let Some((parent, Bond::Attached)) = family::parent_of(&name) {
             self.children.entry(parent).or_default().insert(name.clone());
         }
@@ -391,7 +391,7 @@ impl Queue {
     fn remove(&mut self, name: &Name) -> Option<(u64, QueuedTask)> {
         let (arrival, task) = self.queued.remove(name)?;
         self.args_bytes -= task.spec.args.len();
-        self.turns.remove(arrival, &task);
+        self.order.remove(arrival, &task);
         self.follow_ups.remove(name);
         if let Some((parent, _)) = family::parent_of(name)
             && let Some(children) = self.children.get_mut(&parent)

@@ -25,12 +25,12 @@ struct Member {
     address: SocketAddr,
     /// When the member entered this node's roster.
     since: Time,
-    listing: Listing,
+    listing: SeedListing,
 }
 
 /// Whether the seeds' DNS name lists a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Listing {
+enum SeedListing {
     Never,
     Listed,
     OmittedSince(Time),
@@ -114,7 +114,7 @@ impl Roster {
 
     pub(crate) fn adopt(now: Time, report: RosterReport) -> Self {
         let member = |(session, address, was_listed)| {
-            let listing = if was_listed { Listing::Listed } else { Listing::Never };
+            let listing = if was_listed { SeedListing::Listed } else { SeedListing::Never };
             (session, Member { address, since: now, listing })
         };
         let members = report.members.into_iter().map(member).collect();
@@ -123,7 +123,7 @@ impl Roster {
 
     pub(crate) fn report(&self, now: Time) -> RosterReport {
         let members = self.members.iter().map(|(session, member)| {
-            (session.clone(), member.address, member.listing != Listing::Never)
+            (session.clone(), member.address, member.listing != SeedListing::Never)
         });
         RosterReport { members: members.collect(), age: self.age(now) }
     }
@@ -171,13 +171,13 @@ impl Roster {
     pub(crate) fn on_seeds_listed(&mut self, evidence: Evidence<'_>, listed: &[SocketAddr]) {
         for member in self.members.values_mut() {
             member.listing = match member.listing {
-                _ if listed.contains(&member.address) => Listing::Listed,
-                Listing::Listed => Listing::OmittedSince(evidence.now),
+                _ if listed.contains(&member.address) => SeedListing::Listed,
+                SeedListing::Listed => SeedListing::OmittedSince(evidence.now),
                 unchanged => unchanged,
             };
         }
         let omitted_for = |member: &Member| match member.listing {
-            Listing::OmittedSince(since) => Some(evidence.now.since(since)),
+            SeedListing::OmittedSince(since) => Some(evidence.now.since(since)),
             _ => None,
         };
         // A platform that has given this node up too says nothing about which side is alive.
@@ -217,7 +217,7 @@ impl Roster {
             since.is_some_and(|since| self.is_majority(|member| is_heard_since(member, *since)))
         };
         for (session, address) in Vec::from_iter(new.into_iter().filter(is_admitted)) {
-            let member = Member { address, since: now, listing: Listing::Never };
+            let member = Member { address, since: now, listing: SeedListing::Never };
             self.members.insert(session.clone(), member);
         }
     }

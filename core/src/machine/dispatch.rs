@@ -41,10 +41,10 @@ impl Machine {
                     peer.placements.subtract_reported(
                         peer.load,
                         load,
-                        self.env.agenda.remote_starts.len(),
+                        self.env.scheduler.remote_starts.len(),
                     );
                     if peer.draining_since.is_some() && load.running < peer.load.running {
-                        self.env.agenda.postponed.last_move_at = self.env.now.at;
+                        self.env.scheduler.postponed.last_move_at = self.env.now.at;
                     }
                     let before = std::mem::replace(&mut peer.load, load);
                     if (before.full, before.check) != (load.full, load.check) {
@@ -129,7 +129,7 @@ impl Machine {
                 self.env.health.blocked_by = by;
                 // The process may terminate next, so peers must learn now which tasks block it.
                 self.env.status.must_announce = true;
-                self.env.agenda.dirty.append(&mut self.env.agenda.waiting_for_slot);
+                self.env.scheduler.dirty.append(&mut self.env.scheduler.waiting_for_slot);
             }
             Event::Drain { deadline } => self.on_drain(deadline),
             Event::DrainNow => self.on_drain_now(),

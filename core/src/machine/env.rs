@@ -11,9 +11,9 @@ use super::majority::Majority;
 use super::run::unacknowledged::AckWaits;
 use super::unresponsive::PeerWatches;
 use super::{
-    agenda, begin::boot, begin::voting, end::archiving, fence, fence::stall, handover::balance,
+    begin::boot, begin::voting, end::archiving, fence, fence::stall, handover::balance,
     handover::drain, knowledge, own_claims, publish, quarantine, run::backpressure, run::children,
-    run::versions, takeover, takeover::evidence,
+    run::versions, scheduler, takeover, takeover::evidence,
 };
 use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError, Now};
@@ -52,7 +52,7 @@ pub(crate) struct Env {
     pub drain: Option<drain::Drain>,
     pub goodbye: Option<drain::Goodbye>,
     pub health: stall::ProcessHealth,
-    pub agenda: agenda::Agenda,
+    pub scheduler: scheduler::Scheduler,
     pub out: Outbox,
 }
 
@@ -115,7 +115,7 @@ impl Env {
             drain: None,
             goodbye: None,
             health: stall::ProcessHealth::new(now.at),
-            agenda: agenda::Agenda::default(),
+            scheduler: scheduler::Scheduler::default(),
             out: Outbox::default(),
             config,
         }

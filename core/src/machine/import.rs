@@ -425,7 +425,7 @@ impl Machine {
         env.push(Action::ImportStage(stage));
         if stage == ImportStage::Finishing {
             // The imported ends can retire now.
-            env.agenda.deferred.extend(env.known.claims.names_of(&env.config.me));
+            env.scheduler.deferred.extend(env.known.claims.names_of(&env.config.me));
         }
     }
 }

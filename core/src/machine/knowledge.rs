@@ -47,7 +47,7 @@ impl Task {
         }
         self.observe_peer_step(env, &claim);
         if env.known.claims.merge(&mut self.claims, claim) {
-            env.agenda.dirty.insert(name);
+            env.scheduler.dirty.insert(name);
         }
     }
 
@@ -75,7 +75,7 @@ impl Task {
     /// Removes a session's claim and the data that depends on it, such as the spec of a run that has withdrawn.
     pub(crate) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
         self.expect_tombstone(env, &dropped);
         // Only an end record's publisher knows its true age, so drop the copy here when the expired claim is removed.
         let is_expired = dropped.output_expired && self.claims.is_empty();
@@ -128,7 +128,7 @@ impl Task {
             None => self.counts_as_name() || env.has_name_capacity(env.known.record_count),
         };
         if newer {
-            env.agenda.dirty.insert(spec.name.clone());
+            env.scheduler.dirty.insert(spec.name.clone());
             self.set_spec(spec);
         } else if self.spec.as_ref().is_some_and(|known| known.run != spec.run) {
             self.keep_other_spec(spec);

@@ -68,7 +68,7 @@ pub(crate) struct Arrival {
     /// If set, the task does not run here, but stays in this phase, such as paused.
     pub keep_as: Option<StoppedPhase>,
     /// Set if a user's `resume` caused this claim.
-    pub resumed: Option<Resumed>,
+    pub resumed: Option<ResumeMode>,
     /// The previous owner had parked the task for a lost state. A `resume` since then holds here too.
     pub was_state_lost: bool,
     /// A `resume` has made a declared task an ordinary one, whatever its checkpoint says (Rule 49).
@@ -92,7 +92,7 @@ impl Arrival {
 
 /// How a task continues after a user's `resume`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resumed {
+pub(crate) enum ResumeMode {
     FromState,
     /// The task's state was lost. If one more search fails, the task continues without that state.
     WithoutState,
@@ -126,7 +126,7 @@ pub(crate) struct LoopState {
     pub is_unstoppable: bool,
     /// In `quorum`, the deadline for a requested stop. The process terminates if the loop still runs then (Rule 15).
     pub stop_by: Option<Time>,
-    pub protection: super::handover::protected::Protection,
+    pub protection: super::handover::protected::StepProtection,
 }
 
 /// The purpose of a claim: how this node treats the task once the claim is settled.
@@ -245,7 +245,7 @@ impl Local {
             claim: self.claim(),
             spec: self.spec.clone(),
             previous_owner: self.prior.session.clone().filter(|_| is_takeover),
-            needs_testimony: self.prior.needs_crash_report,
+            needs_crash_report: self.prior.needs_crash_report,
         }
     }
 

@@ -26,7 +26,7 @@ use crate::time::Time;
 pub(crate) struct Majority {
     /// `None` until a peer has sent its roster, or this node has founded one.
     roster: Option<Roster>,
-    standing: Standing,
+    status: MajorityStatus,
     /// When this node last lacked a majority.
     pub lacked_at: Option<Time>,
     /// The peers that were asked for their rosters since `round_began_at`.
@@ -45,7 +45,7 @@ impl Majority {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Standing {
+enum MajorityStatus {
     #[default]
     Joining,
     Majority,
@@ -112,21 +112,21 @@ impl Machine {
 
     /// Whether this node hears no majority at this moment, and some of its tasks need one.
     pub(crate) fn misses_majority(&self) -> bool {
-        matches!(self.env.majority.standing, Standing::Minority { .. })
+        matches!(self.env.majority.status, MajorityStatus::Minority { .. })
             && self.env.has_use_for_majority()
     }
 
     /// Whether this node is a majority without any peer, or needs none.
     pub fn decides_alone(&self) -> bool {
         !self.env.needs_majority(self.env.config.mode)
-            || self.env.majority.standing == Standing::Joining
+            || self.env.majority.status == MajorityStatus::Joining
             || self.env.is_majority(|_| false)
     }
 
     /// `last` is the time of the last tick.
     pub(crate) fn tick_majority(&mut self, last: Time) {
         self.env.ask_for_rosters();
-        self.update_standing(last);
+        self.update_majority_status(last);
         self.env.report_minority();
     }
 
@@ -137,7 +137,7 @@ impl Machine {
             is_newer(report.age, age, config.timing.gossip_interval)
         };
         match report {
-            Some(report) if majority.standing != Standing::Majority && is_newer(&report) => {
+            Some(report) if majority.status != MajorityStatus::Majority && is_newer(&report) => {
                 majority.roster = Some(Roster::adopt(now.at, report));
             }
             None if majority.roster.is_none() && majority.asked.contains(from) => {
@@ -145,7 +145,7 @@ impl Machine {
             }
             _ => return,
         }
-        self.update_standing(self.env.now.at);
+        self.update_majority_status(self.env.now.at);
     }
 
     pub(crate) fn on_seeds_listed(&mut self, listed: &[SocketAddr]) {
@@ -172,7 +172,7 @@ impl Machine {
         }
     }
 
-    fn update_standing(&mut self, last: Time) {
+    fn update_majority_status(&mut self, last: Time) {
         let env = &mut self.env;
         let Some(up_since) = env.boot.up_since() else { return };
         if env.majority.roster.is_none() && !env.awaits_roster(up_since) {
@@ -182,31 +182,37 @@ impl Machine {
             roster.remove_stopped(evidence);
             roster.hears_majority(evidence)
         });
-        let (now, timing, before) = (env.now.at, &env.config.timing, env.majority.standing);
-        let standing = match (before, is_heard == Some(true)) {
-            (Standing::Joining, false) => Standing::Minority { since: now },
+        let (now, timing, before) = (env.now.at, &env.config.timing, env.majority.status);
+        let status = match (before, is_heard == Some(true)) {
+            (MajorityStatus::Joining, false) => MajorityStatus::Minority { since: now },
             // Counting from the last tick includes a stall of this process.
-            (Standing::Majority, false) => Standing::Minority { since: last },
-            (Standing::Minority { since } | Standing::Returning { since, .. }, false) => {
-                Standing::Minority { since }
-            }
+            (MajorityStatus::Majority, false) => MajorityStatus::Minority { since: last },
+            (
+                MajorityStatus::Minority { since } | MajorityStatus::Returning { since, .. },
+                false,
+            ) => MajorityStatus::Minority { since },
             // A split is noticed after half a failure timeout, so no peer has begun a takeover after another quarter.
-            (Standing::Minority { since }, true) if now.since(since) > timing.silence_floor / 4 => {
-                Standing::Returning { since, until: now + timing.convergence() + env.members.lag() }
+            (MajorityStatus::Minority { since }, true)
+                if now.since(since) > timing.silence_floor / 4 =>
+            {
+                MajorityStatus::Returning {
+                    since,
+                    until: now + timing.convergence() + env.members.lag(),
+                }
             }
-            (Standing::Returning { until, .. }, true) if now < until => before,
-            (_, true) => Standing::Majority,
+            (MajorityStatus::Returning { until, .. }, true) if now < until => before,
+            (_, true) => MajorityStatus::Majority,
         };
-        env.majority.standing = standing;
-        match standing {
-            Standing::Majority => {
+        env.majority.status = status;
+        match status {
+            MajorityStatus::Majority => {
                 env.majority.without_roster.clear();
                 env.edit_roster(Roster::update_as_majority);
             }
             _ => env.majority.lacked_at = Some(now),
         }
-        let lacked = !matches!(before, Standing::Joining | Standing::Majority);
-        if lacked == (standing == Standing::Majority) && env.config.requires_majority {
+        let lacked = !matches!(before, MajorityStatus::Joining | MajorityStatus::Majority);
+        if lacked == (status == MajorityStatus::Majority) && env.config.requires_majority {
             env.push(Action::SetMajority(env.has_majority()));
             if lacked {
                 self.resume_confirmations();
@@ -220,7 +226,7 @@ impl Machine {
             |task| task.local.as_deref().is_some_and(Local::awaits_majority),
             |task, env| {
                 task.ask_again_about_new_run(env);
-                env.agenda.deferred.insert(task.name.clone());
+                env.scheduler.deferred.insert(task.name.clone());
             },
         );
     }
@@ -260,7 +266,7 @@ impl Env {
     }
 
     pub(crate) fn has_majority(&self) -> bool {
-        matches!(self.majority.standing, Standing::Joining | Standing::Majority)
+        matches!(self.majority.status, MajorityStatus::Joining | MajorityStatus::Majority)
             || planted(Bug::MinorityConfirms)
     }
 
@@ -350,7 +356,8 @@ impl Env {
     fn ask_for_rosters(&mut self) {
         let (now, majority) = (self.now.at, &mut self.majority);
         let age = majority.roster.as_ref().map(|it| it.age(now));
-        let is_content = matches!(majority.standing, Standing::Joining | Standing::Majority);
+        let is_content =
+            matches!(majority.status, MajorityStatus::Joining | MajorityStatus::Majority);
         if is_content && age.is_some() {
             return majority.asked.clear();
         }
@@ -370,8 +377,8 @@ impl Env {
     }
 
     fn report_minority(&mut self) {
-        let is_lasting = match self.majority.standing {
-            Standing::Minority { since } => {
+        let is_lasting = match self.majority.status {
+            MajorityStatus::Minority { since } => {
                 self.now.at.since(since) >= self.config.timing.convergence()
             }
             _ => false,

@@ -4,14 +4,13 @@
 //! stages:
 //!
 //! 1. `dispatch.rs` passes the event to its handler, which records the facts and marks the affected names as dirty.
-//! 2. `Task::evaluate` in `agenda.rs` applies all rules to each dirty name. A rule that has to wait sets an alarm.
+//! 2. `Task::evaluate` in `scheduler.rs` applies all rules to each dirty name. A rule that has to wait sets an alarm.
 //! 3. The rules queue actions in the `Outbox`, from which the caller polls them.
 //!
 //! `Activity` lists the states of a task on this node, and each folder handles one situation. Rule numbers, invariants
 //! such as L6, and the symbols T, F, S, s* and `R_eta` are defined under `docs/internals/`.
 
 mod activity;
-mod agenda;
 mod blocker;
 mod config;
 mod copies;
@@ -27,6 +26,7 @@ mod phases;
 mod publish;
 mod quiet;
 mod rare;
+mod scheduler;
 mod slots;
 mod spread;
 mod status;
@@ -160,7 +160,7 @@ impl Machine {
         // An overloaded node fires alarms only in batches, so that it also reads the answers that they wait for.
         self.fire_alarms(match self.env.members.lag().is_zero() {
             true => usize::MAX,
-            false => usize::from(is_tick) * agenda::BATCH_SIZE,
+            false => usize::from(is_tick) * scheduler::BATCH_SIZE,
         });
         self.evaluate_and_flush();
     }
@@ -172,17 +172,17 @@ impl Machine {
     /// The latest time at which to call `handle` with [`Event::Tick`]. Returns the current time while names still await
     /// evaluation: they are evaluated in batches, so that the caller can handle actions and events in between.
     pub fn next_timeout(&self) -> Time {
-        let has_deferred = !self.env.agenda.deferred.is_empty();
+        let has_deferred = !self.env.scheduler.deferred.is_empty();
         let (has_vacant, window) =
-            (!self.env.agenda.vacant.is_empty(), &self.env.agenda.claim_window);
+            (!self.env.scheduler.vacant.is_empty(), &self.env.scheduler.claim_window);
         if has_vacant && window.free_capacity(self.env.now.at) > 0
             || has_deferred && !self.is_taking_over()
         {
             return self.env.now.at;
         }
         let tick = self.env.next_tick();
-        let alarm = self.env.agenda.alarms.first().map(|(at, _)| *at);
-        let later = has_deferred.then_some(self.env.agenda.takeover_until);
+        let alarm = self.env.scheduler.alarms.first().map(|(at, _)| *at);
+        let later = has_deferred.then_some(self.env.scheduler.takeover_until);
         let vacant = has_vacant.then_some(window.until);
         [
             alarm,
@@ -190,7 +190,7 @@ impl Machine {
             vacant,
             self.env.retired.batch_due_at,
             self.env.members.next_probes_at(),
-            self.env.agenda.review_window.map(|(at, _)| at),
+            self.env.scheduler.review_window.map(|(at, _)| at),
         ]
         .into_iter()
         .flatten()

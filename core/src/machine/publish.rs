@@ -90,14 +90,14 @@ impl Task {
             env.note_released(claim.number);
         }
         if env.own_claims.held.busy_count() < busy {
-            env.agenda.dirty.append(&mut env.agenda.waiting_for_slot);
+            env.scheduler.dirty.append(&mut env.scheduler.waiting_for_slot);
         }
         env.known.claims.merge(&mut self.claims, claim.clone());
         env.release_votes(&claim, votes.voters().cloned());
         if !local.is_quiet() {
             env.push(Action::PublishClaim(claim));
         }
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
     }
 
     /// Closes this node's claim with a last phase. From then on, peers act only on that published claim.
@@ -189,7 +189,7 @@ impl Machine {
         self.env.notify(Notice::StateChanged(state));
         self.env.publish_header();
         self.announce_state();
-        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
+        self.env.scheduler.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }
 

@@ -69,13 +69,13 @@ impl Env {
         let reached = self.limits_reached();
         self.own_claims.held.set_idle_counts(idle);
         if self.limits_reached() < reached {
-            self.agenda.dirty.append(&mut self.agenda.waiting_for_slot);
+            self.scheduler.dirty.append(&mut self.scheduler.waiting_for_slot);
         }
     }
 
     pub(crate) fn on_saturated_kinds(&mut self, kinds: BTreeSet<Kind>) {
         if !self.own_claims.held.saturated.is_subset(&kinds) {
-            self.agenda.dirty.append(&mut self.agenda.waiting_for_slot);
+            self.scheduler.dirty.append(&mut self.scheduler.waiting_for_slot);
         }
         self.own_claims.held.saturated = kinds;
     }

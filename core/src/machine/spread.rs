@@ -22,7 +22,7 @@ pub(crate) struct ReplicaPicker<'a> {
 
 /// The reasons to avoid a peer as a replica, the most serious first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Doubts {
+pub(crate) struct ReplicaRisks {
     /// The peer's checkpoint store has failed.
     pub has_store_error: bool,
     /// This node drains, and has no recent proof that the peer is alive.
@@ -33,7 +33,7 @@ pub(crate) struct Doubts {
     pub is_unresponsive: bool,
 }
 
-impl Doubts {
+impl ReplicaRisks {
     /// Whether to avoid the peer even if it offers the only other zone or disk. A short silence is not enough for that.
     const fn are_serious(self) -> bool {
         self.has_store_error || self.may_be_dead || self.is_slow
@@ -42,14 +42,14 @@ impl Doubts {
 
 /// How well a copy on one peer protects the task.
 #[derive(Clone, Copy, Debug, Default)]
-struct Protection {
+struct CopySafety {
     can_run: bool,
     has_disk: bool,
     /// The peer's distance from the task's owner.
     distance: Distance,
 }
 
-impl Protection {
+impl CopySafety {
     fn covers(self, other: Self) -> bool {
         (self.can_run || !other.can_run)
             && (self.has_disk || !other.has_disk)
@@ -60,8 +60,8 @@ impl Protection {
 struct ReplicaChoice<'a> {
     session: &'a SessionId,
     peer: &'a Peer,
-    doubts: Doubts,
-    protection: Protection,
+    risks: ReplicaRisks,
+    protection: CopySafety,
     nearby: NearbyCopies,
     /// Some peer with a copy already protects the task at least as well as this peer would.
     is_covered: bool,
@@ -88,7 +88,7 @@ impl NearbyCopies {
 impl ReplicaChoice<'_> {
     /// The sort key for choosing replicas. The peer with the lowest key gets the next copy.
     fn rank(&self) -> impl Ord {
-        let Protection { can_run, has_disk, distance } = self.protection;
+        let CopySafety { can_run, has_disk, distance } = self.protection;
         let tie = (
             distance,
             self.peer.is_up(),
@@ -96,10 +96,10 @@ impl ReplicaChoice<'_> {
             self.rendezvous_weight,
             self.session,
         );
-        (self.doubts, !can_run, !has_disk, self.nearby, Reverse(tie))
+        (self.risks, !can_run, !has_disk, self.nearby, Reverse(tie))
     }
 
-    fn note_holder(&mut self, holder: &Peer, protection: Protection) {
+    fn note_holder(&mut self, holder: &Peer, protection: CopySafety) {
         self.is_covered |= protection.covers(self.protection);
         let records = self.peer.record.as_ref().zip(holder.record.as_ref());
         let distance = records.map(|(own, holder)| own.distance_to(holder));
@@ -132,7 +132,7 @@ impl<'a> ReplicaPicker<'a> {
         &self,
         holders: &[&SessionId],
         wanted: usize,
-        doubts_of: impl Fn(&SessionId, &Peer) -> Option<Doubts>,
+        risks_of: impl Fn(&SessionId, &Peer) -> Option<ReplicaRisks>,
     ) -> Vec<SessionId> {
         if self.env.config.replicas == 0 {
             return Vec::new();
@@ -140,7 +140,7 @@ impl<'a> ReplicaPicker<'a> {
         let others = self.env.members.iter().filter(|(session, _)| !holders.contains(session));
         let mut choices: Vec<ReplicaChoice<'_>> = others
             .filter_map(|(session, peer)| {
-                Some(self.assess_peer(session, peer, doubts_of(session, peer)?))
+                Some(self.assess_peer(session, peer, risks_of(session, peer)?))
             })
             .collect();
         for holder in holders {
@@ -151,7 +151,7 @@ impl<'a> ReplicaPicker<'a> {
         let mut chosen = Vec::with_capacity(wanted.min(choices.len()));
         while chosen.len() < limits::PER_NAME {
             if chosen.len() >= wanted {
-                choices.retain(|choice| !choice.is_covered && !choice.doubts.are_serious());
+                choices.retain(|choice| !choice.is_covered && !choice.risks.are_serious());
             }
             let Some(best) = (0..choices.len()).min_by_key(|at| choices[*at].rank()) else { break };
             let best = choices.swap_remove(best);
@@ -176,7 +176,7 @@ impl<'a> ReplicaPicker<'a> {
         &self,
         session: &'a SessionId,
         peer: &'a Peer,
-        doubts: Doubts,
+        risks: ReplicaRisks,
     ) -> ReplicaChoice<'a> {
         let protection = self.protection(session, peer);
         let nearby = NearbyCopies::default().add(protection.distance);
@@ -184,7 +184,7 @@ impl<'a> ReplicaPicker<'a> {
         ReplicaChoice {
             session,
             peer,
-            doubts,
+            risks,
             protection,
             nearby,
             is_covered: false,
@@ -193,10 +193,10 @@ impl<'a> ReplicaPicker<'a> {
     }
 
     /// How well a copy on `peer` protects the task. Load and state versions change too often, and are ignored.
-    fn protection(&self, session: &SessionId, peer: &Peer) -> Protection {
-        let Some(record) = &peer.record else { return Protection::default() };
+    fn protection(&self, session: &SessionId, peer: &Peer) -> CopySafety {
+        let Some(record) = &peer.record else { return CopySafety::default() };
         let node = Candidate { session, record, load: peer.load };
-        Protection {
+        CopySafety {
             can_run: record.max_running > 0 && self.spec.is_some_and(|spec| node.is_eligible(spec)),
             has_disk: record.durable == Some(true),
             distance: self.owner.distance_to(record),
@@ -206,9 +206,9 @@ impl<'a> ReplicaPicker<'a> {
 
 impl Env {
     /// The reasons to avoid a peer as a replica that apply to all tasks.
-    pub(crate) fn doubts_about(&self, peer: &SessionId) -> Doubts {
+    pub(crate) fn risks_about(&self, peer: &SessionId) -> ReplicaRisks {
         let (may_be_dead, unresponsive) =
             (self.may_be_dead(peer), self.unresponsive.is_unresponsive(peer));
-        Doubts { may_be_dead, is_unresponsive: unresponsive, ..Doubts::default() }
+        ReplicaRisks { may_be_dead, is_unresponsive: unresponsive, ..ReplicaRisks::default() }
     }
 }

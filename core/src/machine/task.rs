@@ -144,8 +144,8 @@ impl Task {
             (self.end.iter().all(|end| end.claim.phase.is_terminal()), "its end is none"),
             (!self.is_ending() || self.end.is_some(), "it ends without an end"),
             (
-                self.found_on_disk.is_some() == env.agenda.found_on_disk.contains(&self.name),
-                "a run that was found is not on the agenda",
+                self.found_on_disk.is_some() == env.scheduler.found_on_disk.contains(&self.name),
+                "a run that was found is not scheduled",
             ),
         ];
         match invariants.into_iter().find(|(holds, _)| !holds) {

@@ -17,13 +17,13 @@ const MAX_PROBES: u8 = 3;
 /// The peers from which this node expects a sign of life.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerWatches {
-    watches: BTreeMap<SessionId, Watch>,
+    watches: BTreeMap<SessionId, PeerWatch>,
     /// When each peer resumed answering. An entry lasts as long as gossip takes to reach every node.
     recovered_at: BTreeMap<SessionId, Time>,
 }
 
 #[derive(Clone, Debug)]
-struct Watch {
+struct PeerWatch {
     since: Time,
     probes_sent: u8,
     is_unresponsive: bool,
@@ -47,8 +47,10 @@ impl PeerWatches {
     /// Expects a sign of life, for example because the peer was sent a request.
     pub(crate) fn watch(&mut self, peer: &SessionId, now: Time) {
         if !self.watches.contains_key(peer) {
-            self.watches
-                .insert(peer.clone(), Watch { since: now, probes_sent: 0, is_unresponsive: false });
+            self.watches.insert(
+                peer.clone(),
+                PeerWatch { since: now, probes_sent: 0, is_unresponsive: false },
+            );
         }
     }
 }
@@ -110,7 +112,7 @@ impl Machine {
                 matches!(local.activity, Activity::Settling(_) | Activity::Ending { .. })
                     || local.replicas.delays_forced_commit()
             };
-            self.env.agenda.dirty.extend(self.tasks.local_names(waits));
+            self.env.scheduler.dirty.extend(self.tasks.local_names(waits));
         }
     }
 }

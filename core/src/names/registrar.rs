@@ -70,7 +70,7 @@ struct PeerHistory {
 
 /// The peers that a call waits for.
 #[derive(Clone, Copy, Debug)]
-enum Readers {
+enum AwaitedPeers {
     AtLeast(usize),
     /// All linked peers. At the deadline, the remaining ones count as silent.
     Linked {
@@ -121,7 +121,7 @@ pub struct Registrar {
     pub(super) locks: Locks,
     pub(super) waiters: WaitQueues,
     /// The calls that wait for peers to receive this node's table, each with the position that they must reach.
-    awaiting_peers: Vec<(u64, u64, Readers)>,
+    awaiting_peers: Vec<(u64, u64, AwaitedPeers)>,
     /// The calls that wait until this node has all peers' tables.
     awaiting_names: Vec<u64>,
     to_sweep: VecDeque<(Gone, std::vec::IntoIter<Arc<Record>>)>,
@@ -216,10 +216,17 @@ impl Registrar {
                     }
                 }
             }
-            Event::AwaitPeers { call, peers } => self.await_readers(call, Readers::AtLeast(peers)),
-            Event::AwaitLockWitnesses { call } => self.await_readers(call, Readers::LockWitnesses),
+            Event::AwaitPeers { call, peers } => {
+                self.await_readers(call, AwaitedPeers::AtLeast(peers))
+            }
+            Event::AwaitLockWitnesses { call } => {
+                self.await_readers(call, AwaitedPeers::LockWitnesses)
+            }
             Event::AwaitLinkedPeers { call } => {
-                self.await_readers(call, Readers::Linked { deadline: now + self.timing.timeout });
+                self.await_readers(
+                    call,
+                    AwaitedPeers::Linked { deadline: now + self.timing.timeout },
+                );
             }
             Event::View(view) => self.on_view(view),
             Event::AwaitAllNames { call } => self.awaiting_names.push(call),

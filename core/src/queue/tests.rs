@@ -185,7 +185,7 @@ proptest! {
             prop_assert_eq!(queue.next(&refused), expected.map(|(_, waiter)| waiter));
         }
         queue.catch_up(|_| Some(ObservedRun::Ended(RUN)));
-        prop_assert!(queue.turns.is_empty() && queue.args_bytes == 0);
+        prop_assert!(queue.order.is_empty() && queue.args_bytes == 0);
     }
 }
 

@@ -40,11 +40,11 @@ pub(super) struct Intake {
     pauses_at: Time,
     gathers_until: Time,
     /// Exists while the node is busy, and the store may have runs.
-    ceiling: Option<Ceiling>,
+    ceiling: Option<LoadCeiling>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Ceiling {
+struct LoadCeiling {
     base: usize,
     max_load: usize,
     rises_at: Time,
@@ -93,7 +93,7 @@ impl Intake {
     /// Limits a poll of a busy node, for which the store may have runs.
     pub(super) fn fetch_limit(&mut self, now: Time, load: usize, least_load: usize) -> FetchLimit {
         let base = load.min(least_load);
-        let ceiling = self.ceiling.get_or_insert(Ceiling {
+        let ceiling = self.ceiling.get_or_insert(LoadCeiling {
             base,
             max_load: base + if now < self.pauses_at { STREAM_HEADROOM } else { 1 },
             rises_at: now + RISE_INTERVAL,

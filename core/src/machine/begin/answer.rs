@@ -15,7 +15,7 @@ use crate::planted::{Bug, planted};
 
 impl Task {
     fn answer(&mut self, env: &mut Env, question: Question) -> Answer {
-        let Question { claim, spec, previous_owner: from, needs_testimony } = question;
+        let Question { claim, spec, previous_owner: from, needs_crash_report } = question;
         self.unretire_for_claim(env, &claim);
         let (verdict, withdraw_for) = self.verdict(env, &claim);
         let is_forgotten = from.is_some_and(|dead| env.is_forgotten(&dead));
@@ -26,7 +26,7 @@ impl Task {
                 verdict
             },
             history: env.boot.name_history(env.now.at, env.config.timing.boot_wait),
-            testimony: needs_testimony
+            crash_report: needs_crash_report
                 .then(|| self.crash_report(env, &claim))
                 .flatten()
                 .map(Box::new),

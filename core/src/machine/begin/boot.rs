@@ -148,7 +148,7 @@ impl Machine {
         let state = if boot.starts_cordoned { NodeState::Cordoned } else { NodeState::Up };
         self.set_state(state);
         let ends = self.tasks.iter().filter(|task| task.end.is_some());
-        self.env.agenda.dirty.extend(ends.map(|task| task.name.clone()));
+        self.env.scheduler.dirty.extend(ends.map(|task| task.name.clone()));
     }
 
     /// Whether this node may neither join nor found a cluster yet (Rule 44).
@@ -199,7 +199,7 @@ impl Machine {
             }
         }
         self.recheck_delayed_claims(up_since);
-        if self.env.agenda.found_on_disk.is_empty() {
+        if self.env.scheduler.found_on_disk.is_empty() {
             return;
         }
         if !std::mem::replace(&mut self.env.boot.has_sent_found, true) {
@@ -209,7 +209,7 @@ impl Machine {
         if !self.env.is_boot_wait_over() && !self.env.is_drain_out_of_time() {
             return;
         }
-        for name in self.env.agenda.found_on_disk.clone() {
+        for name in self.env.scheduler.found_on_disk.clone() {
             self.update(&name, |task, env| task.claim_found_run(env, up_since));
         }
     }

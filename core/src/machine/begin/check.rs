@@ -80,6 +80,6 @@ impl Machine {
         self.env.boot.check = check;
         self.env.publish_header();
         self.env.schedule_review();
-        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
+        self.env.scheduler.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }

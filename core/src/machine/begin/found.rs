@@ -98,7 +98,7 @@ impl Task {
                     ..End::new(claim, env.now.at.back(age), bare)
                 };
                 self.set_end(env, end);
-                env.agenda.dirty.insert(self.name.clone());
+                env.scheduler.dirty.insert(self.name.clone());
             } else {
                 env.push(Action::DiscardStates {
                     name: self.name.clone(),
@@ -174,7 +174,7 @@ impl Task {
             self.rare.askers.insert(from.clone());
         }
         // Evaluating the task publishes its end or current owner, so that the peer does not restart its stale copy.
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
         if let Some(found) = self.found_on_disk.as_mut().filter(|_| env.members.get(from).is_some())
         {
             found.finders.insert(from.clone(), (run, best));
@@ -203,13 +203,13 @@ impl Task {
             location,
             finders,
         }));
-        env.agenda.found_on_disk.insert(self.name.clone());
+        env.scheduler.found_on_disk.insert(self.name.clone());
         true
     }
 
     pub(crate) fn drop_found_run(&mut self, env: &mut Env) {
         self.found_on_disk = None;
-        env.agenda.found_on_disk.remove(&self.name);
+        env.scheduler.found_on_disk.remove(&self.name);
     }
 
     /// Claims a found run once it is this node's turn. `since` is the time at which this node came up.
@@ -309,11 +309,11 @@ impl Task {
 impl Machine {
     /// Whether this node has a disk, and has claimed or yielded every run that it found there.
     pub fn has_resolved_found_runs(&self) -> bool {
-        self.env.config.durable && self.env.agenda.found_on_disk.is_empty()
+        self.env.config.durable && self.env.scheduler.found_on_disk.is_empty()
     }
 
     pub(super) fn tasks_found_on_disk(&self) -> impl Iterator<Item = &Task> {
-        self.env.agenda.found_on_disk.iter().filter_map(|name| self.tasks.get(name))
+        self.env.scheduler.found_on_disk.iter().filter_map(|name| self.tasks.get(name))
     }
 
     /// Whether this node's disk has an unclaimed run that a live peer could take, so that a drain must wait.

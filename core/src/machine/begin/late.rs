@@ -134,7 +134,7 @@ impl Task {
                 self.name, from.node
             )));
             self.rare.pending_branch = Some(Box::new(PendingBranch::new(mine, claim, env.now.at)));
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         self.drop_found_run(env);
     }

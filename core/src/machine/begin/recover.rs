@@ -13,7 +13,7 @@ use crate::claim::{Phase, RunCommand};
 use crate::ids::{RunId, SessionId};
 use crate::io::{self, Action, Notice};
 use crate::machine::activity::{Activity, Finding};
-use crate::machine::local::{Local, PeerCopy, PriorState, Purpose, Resumed};
+use crate::machine::local::{Local, PeerCopy, PriorState, Purpose, ResumeMode};
 use crate::machine::phases::HeldPhase;
 use crate::machine::run::keep::checkpoint_id;
 use crate::machine::task::Task;
@@ -106,7 +106,7 @@ impl Task {
         };
         finding.awaited.remove(from);
         finding.reported.extend(valid.take(Branches::MAX).map(|header| (from.clone(), header)));
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
     }
 
     /// Once the peers have answered, fetches the best checkpoint that contains all confirmed work
@@ -230,7 +230,7 @@ impl Task {
             let was_resumed_elsewhere = local.arrival.was_state_lost
                 && self.current_command() == RunCommand::Run
                 && self.is_resumed_since(&local.spec, local.draft.parked_at_version);
-            local.arrival.resumed == Some(Resumed::WithoutState) || was_resumed_elsewhere
+            local.arrival.resumed == Some(ResumeMode::WithoutState) || was_resumed_elsewhere
         });
         let choice = if resumed { OnLostState::UseOlder } else { env.config.on_lost_state };
         let mut report = |what: &str| {

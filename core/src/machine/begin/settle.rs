@@ -239,7 +239,7 @@ impl Task {
         let new: Vec<SessionId> = new.collect();
         settling.awaited.extend(new.iter().cloned());
         if settling.awaited.is_empty() {
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         new.into_iter().for_each(|to| env.out.ask(to, local));
     }
@@ -267,7 +267,7 @@ impl Task {
             let all: Vec<SessionId> = env.members.peers_to_ask().cloned().collect();
             self.ask_peers(env, all);
             self.restart_answer_timeout(env);
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 
@@ -306,7 +306,7 @@ impl Task {
             local.prior.checkpointed = true;
         }
         if local.is_settling() {
-            if let Some(seen) = answer.testimony
+            if let Some(seen) = answer.crash_report
                 && std::mem::take(&mut local.prior.needs_crash_report)
             {
                 (local.draft.strikes, local.draft.deaths) =
@@ -351,7 +351,7 @@ impl Task {
             return;
         }
         self.ask_peers(env, answer.askers.into_iter().take(limits::PER_NAME));
-        env.agenda.dirty.insert(name);
+        env.scheduler.dirty.insert(name);
     }
 
     /// Withdraws the claim in favour of a run that a peer has found on its disk. The callers join that run.

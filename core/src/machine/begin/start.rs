@@ -96,20 +96,20 @@ impl Task {
             };
         }
         let claimed = self.unsettled_peer_claim(env).map(|claim| claim.run);
-        let standing = self.claims.established().filter(|claim| !self.is_stale_claim(env, claim));
-        if let (None, Some(run)) = (standing, claimed) {
+        let current = self.claims.established().filter(|claim| !self.is_stale_claim(env, claim));
+        if let (None, Some(run)) = (current, claimed) {
             return self.wait_for_claim(env, spec, run, vec![caller]);
         }
         let last = self.last_run_id();
-        let standing = standing.or_else(|| self.claims.owner());
-        let standing = standing.filter(|claim| claim.phase != Phase::Superseded);
-        if let Some(run) = standing.map(|claim| claim.run).or(last) {
-            let ended = standing.is_some_and(|claim| claim.phase.is_terminal());
+        let current = current.or_else(|| self.claims.owner());
+        let current = current.filter(|claim| claim.phase != Phase::Superseded);
+        if let Some(run) = current.map(|claim| claim.run).or(last) {
+            let ended = current.is_some_and(|claim| claim.phase.is_terminal());
             let superseded = self.claims.highest().is_some_and(|c| c.phase == Phase::Superseded);
             let forgotten = ended && !self.is_retained(env);
             // A node that joins or stalls while a run moves to the store has the run's spec, but no claim or
             // tombstone. Treat that run as ended here, because the store will hand it, or a later run, out again.
-            let has_left = standing.is_none() && run.uuid <= spec.run.uuid && self.is_in_store(env);
+            let has_left = current.is_none() && run.uuid <= spec.run.uuid && self.is_in_store(env);
             if !(superseded || forgotten || ((ended || has_left) && again)) {
                 let result = self.join_run(run, &spec.kind);
                 return env.reply_to(caller, result);
@@ -225,7 +225,7 @@ impl Task {
         spec.run.number = claimed.number;
         let new = ClaimWaiters { spec, callers: Vec::new(), claim_lost_at: None };
         self.calls.get_or_insert_default().claim_waiters.get_or_insert(new).callers.extend(callers);
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
     }
 
     pub(crate) fn place(&mut self, env: &mut Env, spec: Spec, callers: Vec<Caller>) {
@@ -233,8 +233,8 @@ impl Task {
             env.balance.own_placements.add(env.now.at, env.config.timing.convergence());
             return self.claim_or_join(env, spec, callers);
         }
-        let id = env.agenda.next_start_id;
-        env.agenda.next_start_id += 1;
+        let id = env.scheduler.next_start_id;
+        env.scheduler.next_start_id += 1;
         let (tried, until) = (BTreeSet::new(), env.now.at);
         self.try_next_node(
             env,
@@ -267,7 +267,7 @@ impl Task {
         placing.tried.insert(target.clone());
         (placing.target, placing.deadline) = (Some(target), env.now.at + REMOTE_START_TIMEOUT);
         self.calls.get_or_insert_default().starts.insert(id, placing);
-        env.agenda.remote_starts.insert(id, self.name.clone());
+        env.scheduler.remote_starts.insert(id, self.name.clone());
     }
 
     /// Handles a target's answer to a start request, or its timeout. Does nothing unless `is_from_target` holds.
@@ -281,7 +281,7 @@ impl Task {
         let calls =
             self.calls.as_mut().filter(|calls| calls.starts.get(&id).is_some_and(is_from_target));
         let Some(placing) = calls.and_then(|calls| calls.starts.remove(&id)) else { return };
-        env.agenda.remote_starts.remove(&id);
+        env.scheduler.remote_starts.remove(&id);
         match result {
             Ok(run) => {
                 // The caller's node keeps the spec too, so that one more copy survives a crash of the owner.
@@ -314,7 +314,7 @@ impl Task {
             && let Some(mut placing) =
                 self.calls.as_mut().and_then(|calls| calls.starts.remove(&id))
         {
-            env.agenda.remote_starts.remove(&id);
+            env.scheduler.remote_starts.remove(&id);
             // The target may yet start the run, so it is asked again if all others refuse.
             placing.tried.remove(&target);
             self.try_next_node(env, id, placing);
@@ -456,8 +456,8 @@ impl Task {
             }
             spec.run.number = retired.run.number.saturating_add(1);
         }
-        let standing = self.claims.established().or_else(|| self.claims.owner());
-        if let Some(owner) = standing
+        let current = self.claims.established().or_else(|| self.claims.owner());
+        if let Some(owner) = current
             && owner.run.number >= spec.run.number
             && owner.phase != Phase::Superseded
         {
@@ -510,7 +510,7 @@ impl Machine {
         id: u64,
         result: Result<RunId, Refusal>,
     ) {
-        let Some(name) = self.env.agenda.remote_starts.get(&id).cloned() else { return };
+        let Some(name) = self.env.scheduler.remote_starts.get(&id).cloned() else { return };
         let is_asked = |placing: &PendingStart| placing.target.as_ref() == Some(from);
         self.update(&name, |task, env| task.on_placement_result(env, id, is_asked, result));
     }
@@ -526,13 +526,13 @@ impl Machine {
         // A start takes four messages, and each can wait in an overloaded cluster (Rule 37).
         let slack = self.env.members.lag() * 4;
         self.retry_starts_where(|placing| now >= placing.deadline + slack);
-        for (id, name) in self.env.agenda.remote_starts.clone() {
+        for (id, name) in self.env.scheduler.remote_starts.clone() {
             self.update(&name, |task, env| task.redirect_start(env, id));
         }
     }
 
     fn retry_starts_where(&mut self, is_lost: impl Fn(&PendingStart) -> bool) {
-        for (id, name) in self.env.agenda.remote_starts.clone() {
+        for (id, name) in self.env.scheduler.remote_starts.clone() {
             self.update(&name, |task, env| {
                 task.on_placement_result(env, id, &is_lost, Err(Refusal::NoAnswer));
             });

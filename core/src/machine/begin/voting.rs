@@ -230,7 +230,7 @@ impl Task {
             }
             Err(Denial::Held(_) | Denial::Full) => {}
         }
-        env.agenda.dirty.insert(name);
+        env.scheduler.dirty.insert(name);
     }
 }
 

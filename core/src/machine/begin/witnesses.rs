@@ -49,10 +49,10 @@ impl Task {
         let asked: Vec<&SessionId> =
             order.iter().take(WITNESS_COUNT).chain(taker).copied().collect();
         // The spec must also survive the loss of this node's zone.
-        let doubts_of = |session: &SessionId, peer: &Peer| {
-            peer.can_be_replica().then(|| env.doubts_about(session))
+        let risks_of = |session: &SessionId, peer: &Peer| {
+            peer.can_be_replica().then(|| env.risks_about(session))
         };
-        let further = self.replica_picker(env).with_spec(spec).choose(&asked, 0, doubts_of);
+        let further = self.replica_picker(env).with_spec(spec).choose(&asked, 0, risks_of);
         Some(asked.into_iter().cloned().chain(further).collect())
     }
 }

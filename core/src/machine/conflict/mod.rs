@@ -45,7 +45,7 @@ use crate::planted::{Bug, planted};
 use crate::time::Time;
 
 /// What another session's claim means for a task that runs here.
-enum Verdict {
+enum ClaimComparison {
     /// The other claim is lower, or does not compete for the task.
     NoConflict,
     /// Stop without probing: this run has finished or was cancelled elsewhere, or a higher run has replaced it and runs
@@ -103,14 +103,14 @@ impl Task {
         let mut rivals: Vec<SessionId> = Vec::new();
         for other in self.claims.iter().filter(|other| other.session != mine.session) {
             match env.compare_claims(&mine, is_kept, other) {
-                Verdict::NoConflict => {}
-                Verdict::Lost => has_lost = true,
-                Verdict::Rival => rivals.push(other.session.clone()),
-                Verdict::RaiseEpoch => {
+                ClaimComparison::NoConflict => {}
+                ClaimComparison::Lost => has_lost = true,
+                ClaimComparison::Rival => rivals.push(other.session.clone()),
+                ClaimComparison::RaiseEpoch => {
                     must_raise_epoch = true;
                     was_failed |= other.phase == Phase::Failed;
                 }
-                Verdict::Renumber => must_renumber = true,
+                ClaimComparison::Renumber => must_renumber = true,
             }
         }
         let has_ended = self.end_covering(env, &mine).is_some_and(|end| {
@@ -306,14 +306,14 @@ impl Machine {
         let is_rival = |name: &Name| {
             self.tasks.local(name).is_some_and(|task| task.rivals.contains_key(session))
         };
-        let (standing, settled): (Vec<Name>, Vec<Name>) =
+        let (unresolved, settled): (Vec<Name>, Vec<Name>) =
             conflicts.names.iter().cloned().partition(|name| is_rival(name));
-        if standing.is_empty() {
+        if unresolved.is_empty() {
             self.env.evidence.conflicts.remove(session);
         } else if let Some(conflicts) = self.env.evidence.conflicts.get_mut(session) {
             conflicts.names.retain(|name| !settled.contains(name));
         }
-        for name in standing {
+        for name in unresolved {
             self.update(&name, |task, env| task.yield_if_rival_alive(env, session));
         }
     }
@@ -321,40 +321,44 @@ impl Machine {
 
 impl Env {
     /// Decides what `other` means for this node's claim `mine`. `is_kept` means paused, parked or quarantined here.
-    fn compare_claims(&self, mine: &Claim, is_kept: bool, other: &Claim) -> Verdict {
+    fn compare_claims(&self, mine: &Claim, is_kept: bool, other: &Claim) -> ClaimComparison {
         if other.run > mine.run {
             // A higher run wins only once it runs or has ended, and not while its claim is still settling.
             return match other.phase.holds_name() {
-                _ if !other.is_established() => Verdict::NoConflict,
-                true if !self.is_void(other) => Verdict::Rival,
-                _ if self.is_dead_duplicate(other, mine) => Verdict::Renumber,
-                _ => Verdict::Lost,
+                _ if !other.is_established() => ClaimComparison::NoConflict,
+                true if !self.is_void(other) => ClaimComparison::Rival,
+                _ if self.is_dead_duplicate(other, mine) => ClaimComparison::Renumber,
+                _ => ClaimComparison::Lost,
             };
         }
         if other.run < mine.run {
             // This run wins regardless of epochs, but needs the higher one, or storage would refuse its fencing token.
             let above = other.epoch >= mine.epoch && other.is_established();
-            return if above && !is_kept { Verdict::RaiseEpoch } else { Verdict::NoConflict };
+            return if above && !is_kept {
+                ClaimComparison::RaiseEpoch
+            } else {
+                ClaimComparison::NoConflict
+            };
         }
         if matches!(other.phase, Phase::Finished | Phase::Cancelled) {
-            return Verdict::Lost;
+            return ClaimComparison::Lost;
         }
         if !other.outranks(mine) && !planted(Bug::BothStop) {
             // On equal epochs, go higher: storage may have seen the other copy's fencing token. A task that is not
             // running has used no token, and raising its epoch would only make the other node do the same.
             let tie = !is_kept && other.epoch == mine.epoch && other.phase == Phase::Running;
-            return if tie { Verdict::RaiseEpoch } else { Verdict::NoConflict };
+            return if tie { ClaimComparison::RaiseEpoch } else { ClaimComparison::NoConflict };
         }
         match &other.phase {
             // The target of this node's own handover is not a rival.
-            Phase::Incoming { from } if *from == mine.session => Verdict::NoConflict,
-            _ if self.is_void(other) => Verdict::RaiseEpoch,
-            Phase::Running => Verdict::Rival,
+            Phase::Incoming { from } if *from == mine.session => ClaimComparison::NoConflict,
+            _ if self.is_void(other) => ClaimComparison::RaiseEpoch,
+            Phase::Running => ClaimComparison::Rival,
             // A paused, parked or quarantined task yields to any higher claim that holds the name, or both would raise
             // their epochs forever. The exception is a claim that is still settling, which is answered with `Held`.
-            Phase::Claimed if is_kept => Verdict::NoConflict,
-            phase if is_kept && phase.holds_name() => Verdict::Rival,
-            _ => Verdict::RaiseEpoch,
+            Phase::Claimed if is_kept => ClaimComparison::NoConflict,
+            phase if is_kept && phase.holds_name() => ClaimComparison::Rival,
+            _ => ClaimComparison::RaiseEpoch,
         }
     }
 

@@ -188,7 +188,7 @@ impl Task {
 
     pub(crate) fn drop_end(&mut self, env: &mut Env) {
         self.end = None;
-        env.agenda.end_copies_due.remove(&self.name);
+        env.scheduler.end_copies_due.remove(&self.name);
     }
 
     pub(crate) fn discard_run(&mut self, env: &mut Env, run: RunId) {
@@ -234,7 +234,7 @@ impl Task {
         let failed = others.filter(|claim| claim.phase == Phase::Failed && below(claim));
         for session in failed.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
             self.claims.revoke_failure(&session);
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 

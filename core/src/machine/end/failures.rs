@@ -140,7 +140,7 @@ impl Machine {
         if let Some(revised) = self.env.revised_failure(tombstone, has_continued) {
             self.env.retired.archives.write().replicated.revise(&revised);
             if self.env.has_children(&revised.name) {
-                self.env.agenda.dirty.insert(revised.name);
+                self.env.scheduler.dirty.insert(revised.name);
             }
         }
     }
@@ -161,7 +161,7 @@ impl Machine {
         let Some((is_open, name)) = ranked.min_by_key(|(is_open, _)| *is_open) else { return };
         let name = name.clone();
         self.update(&name, |task, _| task.rare.retiring = Some(RetireStage::Evicted));
-        self.env.agenda.dirty.insert(name.clone());
+        self.env.scheduler.dirty.insert(name.clone());
         if is_open {
             self.env.note_evicted_failures(1, name);
         }

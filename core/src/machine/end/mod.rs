@@ -420,7 +420,7 @@ impl Task {
             end.is_stored = true;
         }
         if self.is_ending() {
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         if let Some(from) = from.filter(|_| error.is_none()) {
             env.send(&from, Message::EndedReply { name: self.name.clone(), run });
@@ -442,7 +442,7 @@ impl Task {
             if *asked_non_replicas {
                 copies.to.clear();
             }
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 
@@ -517,7 +517,7 @@ impl Task {
         let retention = self.retention(env);
         env.set_alarm_in(&name, retention);
         self.store_end(env, spec, output, Some(from.clone()));
-        env.agenda.dirty.insert(name);
+        env.scheduler.dirty.insert(name);
     }
 
     pub(crate) fn is_retained(&self, env: &Env) -> bool {

@@ -55,7 +55,7 @@ impl Task {
     pub(crate) fn start_replicating_end(&mut self, env: &mut Env, copies: Copies) {
         if let Some(end) = self.end.as_deref_mut() {
             end.copies = Some(copies);
-            env.agenda.end_copies_due.insert(self.name.clone());
+            env.scheduler.end_copies_due.insert(self.name.clone());
         }
     }
 
@@ -82,7 +82,7 @@ impl Task {
 
     pub(crate) fn evaluate_end_copies(&mut self, env: &mut Env) {
         if self.run_with_output(env).is_some() && !self.peers_lacking_end(env).is_empty() {
-            env.agenda.end_copies_due.insert(self.name.clone());
+            env.scheduler.end_copies_due.insert(self.name.clone());
         }
     }
 
@@ -113,7 +113,7 @@ impl Task {
             wanted.saturating_sub(staying.len()),
             |session, peer| {
                 (peer.can_be_replica() && !copies.has_acked(session, END_POSITION))
-                    .then(|| env.doubts_about(session))
+                    .then(|| env.risks_about(session))
             },
         )
     }
@@ -148,7 +148,7 @@ impl Task {
         let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) else { return };
         if is_unaware {
             end.informed_publisher = Some(from.clone());
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         let Some(copies) = &mut end.copies else { return };
         copies.acknowledge(from, END_POSITION);
@@ -169,7 +169,7 @@ impl Machine {
         let underreplicated =
             self.tasks.iter().filter(|task| !task.new_end_holders(&self.env).is_empty());
         let underreplicated: Vec<Name> = underreplicated.map(|task| task.name.clone()).collect();
-        self.env.agenda.end_copies_due.extend(underreplicated);
+        self.env.scheduler.end_copies_due.extend(underreplicated);
     }
 
     pub(crate) fn tick_end_copies(&mut self) {
@@ -180,7 +180,7 @@ impl Machine {
             return;
         }
         for _ in 0..ENDS_PER_TICK {
-            let Some(name) = self.env.agenda.end_copies_due.pop_first() else { return };
+            let Some(name) = self.env.scheduler.end_copies_due.pop_first() else { return };
             self.update(&name, |task, env| task.load_end_to_send(env));
         }
     }

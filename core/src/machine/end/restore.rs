@@ -97,7 +97,7 @@ impl Task {
         if self.active_local().is_none() {
             self.adopt_end(env, claim, spec);
         }
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
     }
 
     /// The tombstone of the name's last run, if nothing later is known.

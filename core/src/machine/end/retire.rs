@@ -266,7 +266,7 @@ impl Task {
             return self.purge_retired(env, tombstone);
         }
         if self.has_stale_sleep_tombstone(env) {
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         // If a store records the task, it stops this node's outdated run, so nothing is done here.
         if !tombstone.in_ledger {
@@ -335,11 +335,11 @@ impl Task {
                 self.rare.reconciled_writers,
             ) = (None, None, None, None);
             env.cancel_alarm(&self.name);
-            env.agenda.waiting_for_slot.remove(&self.name);
+            env.scheduler.waiting_for_slot.remove(&self.name);
             env.ballots.forget(&self.name);
             self.forget_if_retired(env, tombstone);
         }
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
     }
 
     fn is_retired(&self, tombstone: &Tombstone, run: RunId) -> bool {
@@ -433,7 +433,7 @@ impl Machine {
             if task.is_some() {
                 known.push(tombstone);
             } else if is_new && self.env.has_children(&tombstone.name) {
-                self.env.agenda.dirty.insert(tombstone.name);
+                self.env.scheduler.dirty.insert(tombstone.name);
             }
         }
         // Write the tombstones to the disk before deleting the runs that they replace.
@@ -460,7 +460,7 @@ impl Machine {
         }
         if has_resumed {
             let own = self.env.known.claims.names_of(&self.env.config.me);
-            self.env.agenda.deferred.extend(own);
+            self.env.scheduler.deferred.extend(own);
         }
         let kept = MAX_UNRETIRED_ENDS.min(self.env.config.max_names / 20);
         let unretired = &self.env.retired.unretired_ends;
@@ -475,7 +475,7 @@ impl Machine {
         let due = unretired.iter().take(surplus).chain(old.filter(|(_, name)| loses_nothing(name)));
         for name in Vec::from_iter(due.take(RETIREMENTS_PER_TICK).map(|(_, name)| name.clone())) {
             self.update(&name, |task, _| task.rare.retiring = Some(RetireStage::Due(now)));
-            self.env.agenda.dirty.insert(name);
+            self.env.scheduler.dirty.insert(name);
         }
         self.limit_large_failures();
     }

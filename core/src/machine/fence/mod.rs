@@ -266,7 +266,7 @@ impl Machine {
                 self.env.fencing.unfenced_state
             });
         }
-        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
+        self.env.scheduler.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }
 

@@ -270,7 +270,7 @@ impl Machine {
         self.env.offer_archive_for_drain();
         self.update_all(|task, env| {
             if task.rare.pending_branch.is_some() {
-                env.agenda.dirty.insert(task.name.clone());
+                env.scheduler.dirty.insert(task.name.clone());
             }
             // A requested move allows only one target. In a drain, any node may take the task.
             if let Some(handover) =

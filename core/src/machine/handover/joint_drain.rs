@@ -107,7 +107,7 @@ impl Task {
             return Vec::new();
         }
         self.replica_picker(env).choose(&[], env.config.replicas, |session, peer| {
-            takes_final_states(peer).then(|| env.doubts_about(session))
+            takes_final_states(peer).then(|| env.risks_about(session))
         })
     }
 

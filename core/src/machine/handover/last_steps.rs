@@ -45,7 +45,7 @@ impl Env {
         let is_due = self.drain.as_ref().is_some_and(|drain| !drain.stop_last_tasks.is_empty())
             && !self.awaits_user_tasks();
         if let Some(drain) = self.drain.as_mut().filter(|_| is_due) {
-            self.agenda.dirty.append(&mut drain.stop_last_tasks);
+            self.scheduler.dirty.append(&mut drain.stop_last_tasks);
         }
         is_due
     }

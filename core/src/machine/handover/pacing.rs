@@ -130,13 +130,13 @@ impl Env {
             || (!pacing.late_targets.is_empty() && !self.has_time_to_drain())
     }
 
-    /// Puts one deferred task on the agenda, if it may be offered now. Returns whether it did.
+    /// Schedules one deferred task, if it may be offered now. Returns whether it did.
     pub(crate) fn resume_deferred_offer(&mut self) -> bool {
         let first = self.drain.as_ref().and_then(|drain| drain.pacing.deferred.first());
         let may = first.is_some_and(|task| self.may_offer(task.is_idle));
         let next =
             self.drain.as_mut().filter(|_| may).and_then(|it| it.pacing.deferred.pop_first());
-        next.map(|task| self.agenda.dirty.insert(task.name)).is_some()
+        next.map(|task| self.scheduler.dirty.insert(task.name)).is_some()
     }
 
     /// A target has answered an offer, or has acknowledged a final checkpoint.

@@ -27,7 +27,7 @@ impl Task {
     pub(crate) fn postpone_copies(&self, env: &mut Env, targets: &[SessionId]) -> bool {
         let postpones = env.has_queued_handovers() && self.has_equivalent_holders(env, targets);
         if postpones {
-            env.agenda.postponed.names.insert(self.name.clone());
+            env.scheduler.postponed.names.insert(self.name.clone());
         }
         postpones
     }
@@ -56,7 +56,7 @@ impl Env {
     /// Whether this node or a peer drains, and has more tasks left than it offers at once.
     fn has_queued_handovers(&self) -> bool {
         let is_moving = |began: Time| {
-            self.now.at.since(began.max(self.agenda.postponed.last_move_at)) < STALL_THRESHOLD
+            self.now.at.since(began.max(self.scheduler.postponed.last_move_at)) < STALL_THRESHOLD
         };
         let has_queue = |peer: &Peer| {
             peer.is_live()
@@ -68,8 +68,8 @@ impl Env {
     }
 
     pub(crate) fn resume_postponed_copies(&mut self) {
-        if !self.agenda.postponed.names.is_empty() && !self.has_queued_handovers() {
-            self.agenda.deferred.append(&mut self.agenda.postponed.names);
+        if !self.scheduler.postponed.names.is_empty() && !self.has_queued_handovers() {
+            self.scheduler.deferred.append(&mut self.scheduler.postponed.names);
         }
     }
 }

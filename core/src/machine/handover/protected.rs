@@ -15,7 +15,7 @@ use crate::time::Time;
 
 /// The protection of the step that a task's loop runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Protection {
+pub(crate) struct StepProtection {
     until: Option<Time>,
     /// The loop was told to stop for a reason that waits for no step.
     is_overruled: bool,

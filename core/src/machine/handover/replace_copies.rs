@@ -207,7 +207,7 @@ impl Task {
             |session, peer| {
                 let may = env.is_new_holder(owner, session, peer)
                     && !drain.copy_replacement.refusing_peers.contains(session);
-                may.then(|| env.doubts_about(session))
+                may.then(|| env.risks_about(session))
             },
         )
     }

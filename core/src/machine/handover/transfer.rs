@@ -515,7 +515,7 @@ impl Task {
             }
             // Callers of `run` can return, because a peer has the spec.
             self.answer_callers(env, Ok(run));
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 

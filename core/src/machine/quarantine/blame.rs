@@ -17,7 +17,7 @@ use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::members::Peer;
-use crate::message::Testimony;
+use crate::message::CrashReport;
 use crate::mode::Mode;
 use crate::planted::{Bug, planted};
 use crate::stored::{RunningProcess, StoredDeaths, StoredRun};
@@ -104,14 +104,14 @@ impl Task {
     /// Reports the crashes that this node witnessed to a claimant that knows them only from gossip, which lacks how
     /// long a step ran and the last moments of a process. Without the report, a task that only one node can run would
     /// always seem to have crashed at once, and would pass every isolated retry.
-    pub(crate) fn crash_report(&self, env: &Env, asker: &Claim) -> Option<Testimony> {
+    pub(crate) fn crash_report(&self, env: &Env, asker: &Claim) -> Option<CrashReport> {
         let top = self.claims.highest_of(asker.run)?;
         let gone = env.members.get(&top.session)?.gone;
         let has_left = matches!(gone, Some((Gone::Left, _)));
         let is_witness = env.is_void(top) && !has_left && self.has_witnessed_step(env);
         let (strikes, deaths) =
             is_witness.then(|| self.deaths_after_claim(env, top, Cause::Crash))?;
-        Some(Testimony { strikes, deaths })
+        Some(CrashReport { strikes, deaths })
     }
 
     /// Whether the task has completed no step under the revision of its last crash: a deploy may have broken it.
@@ -197,7 +197,7 @@ impl Task {
         let waits = |local: &&mut Local| matches!(local.activity, Activity::Voting(_));
         if let Some(local) = self.local.as_deref_mut().filter(waits) {
             local.loop_state.is_start_recorded = true;
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         self.wake_if_no_replicas(env);
     }

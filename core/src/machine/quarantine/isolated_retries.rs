@@ -128,7 +128,7 @@ impl Task {
             {
                 CrashStatus::Suspect
             }
-            standing => standing,
+            status => status,
         }
     }
 
@@ -175,7 +175,7 @@ impl Task {
     /// Checks a starting task's total of deaths: a task may advance a few steps in each process and still crash it.
     pub(super) fn check_total_deaths(&mut self, env: &mut Env) {
         // This start may make the current isolated retry unnecessary, so evaluate that task again.
-        env.agenda.dirty.extend(env.isolated_retries.current_task.clone());
+        env.scheduler.dirty.extend(env.isolated_retries.current_task.clone());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.total());
         // Warn only when the total doubles. This limits warnings without any record of those by earlier processes.
         if all.is_multiple_of(DEATHS_BEFORE_WARNING)

@@ -53,7 +53,7 @@ impl Env {
     pub(crate) fn add_child(&mut self, name: &Name) {
         for parent in ancestors_of(name) {
             let family = self.families.0.entry(parent.clone()).or_insert_with(|| {
-                self.agenda
+                self.scheduler
                     .dirty
                     .extend([aside::new_name(&parent.name, parent.run_tag), parent.name]);
                 let state = ParentState::Unknown(self.now.at);
@@ -120,7 +120,7 @@ impl Task {
             {
                 family.parent_state = state;
                 family.is_cancelled |= is_cancelled;
-                env.agenda.deferred.extend(family.descendants.iter().cloned());
+                env.scheduler.deferred.extend(family.descendants.iter().cloned());
             }
         }
     }

@@ -5,7 +5,7 @@ use crate::ids::{RunId, SessionId};
 use crate::io::{Action, CallError};
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
-use crate::machine::local::{Caller, Local, Resumed};
+use crate::machine::local::{Caller, Local, ResumeMode};
 use crate::machine::task::Task;
 use crate::message::Message;
 use crate::pauses::RunPauses;
@@ -215,7 +215,7 @@ impl Task {
             }
             self.command = Some(Box::new(command));
             self.store_run_record(env);
-            env.agenda.dirty.insert(name);
+            env.scheduler.dirty.insert(name);
         }
     }
 
@@ -292,7 +292,7 @@ impl Task {
                     // After a quarantine, one more crash quarantines the task again.
                     local.set_isolated_retry(was_quarantined);
                     local.arrival.resumed =
-                        Some(if lost { Resumed::WithoutState } else { Resumed::FromState });
+                        Some(if lost { ResumeMode::WithoutState } else { ResumeMode::FromState });
                 }
             }
             _ => {}

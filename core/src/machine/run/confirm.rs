@@ -170,7 +170,7 @@ impl Task {
 
     /// Answers the callers whose result is known or whose deadline has passed, and keeps the others waiting.
     fn advance_confirmation(&mut self, env: &mut Env, mut command: UnconfirmedCommand) {
-        env.agenda.unconfirmed_commands.remove(&self.name);
+        env.scheduler.unconfirmed_commands.remove(&self.name);
         if let Some(result) = self.confirm_or_resend(env, &mut command) {
             return command.answer(env, &result);
         }
@@ -180,7 +180,7 @@ impl Task {
         }
         if !command.callers.is_empty() {
             self.calls.get_or_insert_default().command = Some(command);
-            env.agenda.unconfirmed_commands.insert(self.name.clone());
+            env.scheduler.unconfirmed_commands.insert(self.name.clone());
         }
     }
 
@@ -251,7 +251,7 @@ impl Task {
 
 impl Machine {
     pub(crate) fn tick_unconfirmed_commands(&mut self) {
-        for name in std::mem::take(&mut self.env.agenda.unconfirmed_commands) {
+        for name in std::mem::take(&mut self.env.scheduler.unconfirmed_commands) {
             self.update(&name, |task, env| {
                 if let Some(command) = task.take_unconfirmed() {
                     task.advance_confirmation(env, command);

@@ -81,7 +81,7 @@ impl Task {
     pub(crate) fn on_end_requested(&mut self, env: &mut Env, epoch: Epoch) {
         if let Some(local) = self.local.as_deref_mut().filter(|it| it.is_loop_epoch(epoch)) {
             local.confirmations.end = EndRequest::Unanswered(env.now.at);
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 
@@ -90,7 +90,7 @@ impl Task {
             && matches!(local.confirmations.end, EndRequest::Unanswered(_))
         {
             local.confirmations.end = EndRequest::Answered;
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 

@@ -221,7 +221,7 @@ impl Task {
             env.notify(Notice::WriteFailed { text, on_peer: false });
         }
         if from.is_some() && self.rare.reconcile_at.is_some() {
-            env.agenda.dirty.insert(name.clone());
+            env.scheduler.dirty.insert(name.clone());
             // Replicate the peer's branch, because its writer and this node may both die before it is reconciled. A
             // node that is giving up the task does not reconcile.
             let activity = self.local.as_deref().map(|local| &local.activity);

@@ -209,7 +209,7 @@ impl Task {
             return self.unpark_for(env, spec, Purpose::Run);
         }
         if self.is_full_here(env, &spec) {
-            env.agenda.waiting_for_slot.insert(self.name.clone());
+            env.scheduler.waiting_for_slot.insert(self.name.clone());
         }
         if !self.offer_to_best_node(env) {
             self.try_older_version(env);
@@ -260,7 +260,7 @@ impl Machine {
         let kept = self.tasks.local_names(|local| {
             matches!(local.activity, Activity::Kept(_) | Activity::Running) || local.finishes_step()
         });
-        self.env.agenda.deferred.extend(kept);
+        self.env.scheduler.deferred.extend(kept);
     }
 }
 

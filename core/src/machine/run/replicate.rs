@@ -19,7 +19,7 @@ use crate::machine::activity::{Activity, StopReason};
 use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::copies::Copies;
 use crate::machine::local::Local;
-use crate::machine::spread::Doubts;
+use crate::machine::spread::ReplicaRisks;
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 use crate::mode::Mode;
@@ -69,10 +69,10 @@ impl Replicas {
     }
 
     /// Adds this task's failures with a peer to the node's `general` reasons for avoiding that peer as a replica.
-    fn doubts(&self, peer: &SessionId, general: Doubts) -> Doubts {
+    fn risks(&self, peer: &SessionId, general: ReplicaRisks) -> ReplicaRisks {
         // Replace an unresponsive replica only if it delays the task: moving copies at each stall adds to an overload.
         let may_replace = || self.delays_forced_commit() || !self.copies.to.contains(peer);
-        Doubts {
+        ReplicaRisks {
             has_store_error: self.refused_by.contains(peer),
             is_slow: self.slow_peers.contains(peer),
             is_unresponsive: general.is_unresponsive && may_replace(),
@@ -123,7 +123,7 @@ impl Task {
             .failed_attempts
             .take_if(|it| it.delay.is_none() || it.is_resolved_by(header.position.seq));
         if header.undo_stage() == Some(UndoStage::Begun) {
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
         // This change needs no `publish`, because the claim is published when its first checkpoint is acknowledged.
         local.draft.mostly_waits |=
@@ -182,8 +182,8 @@ impl Task {
         let replicas = self.local.as_deref().map(|local| &local.replicas);
         let mut targets =
             self.replica_picker(env).choose(&[], env.config.replicas, |session, peer| {
-                let doubts = survives(peer).then(|| env.doubts_about(session))?;
-                Some(replicas.map_or(doubts, |replicas| replicas.doubts(session, doubts)))
+                let risks = survives(peer).then(|| env.risks_about(session))?;
+                Some(replicas.map_or(risks, |replicas| replicas.risks(session, risks)))
             });
         targets.extend(self.draining_replicas(env));
         targets.truncate(limits::PER_NAME);
@@ -247,7 +247,7 @@ impl Task {
                 self.on_final_checkpoint_refused(env, from);
                 self.release_if_replicated(env);
                 self.accept_local_copy_if_refused(env);
-                env.agenda.dirty.insert(self.name.clone());
+                env.scheduler.dirty.insert(self.name.clone());
             }
         }
     }
@@ -331,7 +331,7 @@ impl Task {
             if local.replicas.withheld_commit < Some(position) {
                 local.replicas.withheld_commit = Some(position);
                 if env.unresponsive.is_unresponsive(&awaited) {
-                    env.agenda.dirty.insert(self.name.clone());
+                    env.scheduler.dirty.insert(self.name.clone());
                 }
             }
             return;
@@ -512,7 +512,7 @@ impl Task {
         let missing =
             targets.iter().any(|new| !local.replicas.copies.has_acked(new, latest.position));
         if std::mem::take(&mut local.replicas.is_just_started) && missing {
-            env.agenda.deferred.insert(self.name.clone());
+            env.scheduler.deferred.insert(self.name.clone());
             return;
         }
         if missing && self.postpone_copies(env, &targets) {

@@ -70,7 +70,7 @@ impl Machine {
         for name in self.env.known.claims.release(session, watermark, listed) {
             self.update(&name, |task, env| {
                 if task.claims.mark_released(session) {
-                    env.agenda.dirty.insert(task.name.clone());
+                    env.scheduler.dirty.insert(task.name.clone());
                 }
             });
         }
@@ -283,7 +283,7 @@ impl Task {
             .and_then(|end| end.copies.as_mut())
             .is_some_and(|of| of.forget_ack(session))
         {
-            env.agenda.end_copies_due.insert(self.name.clone());
+            env.scheduler.end_copies_due.insert(self.name.clone());
         }
         if let Some(local) = &mut self.local {
             is_awaited |= local.awaited_peers().is_some_and(|waiting| waiting.remove(session));
@@ -299,7 +299,7 @@ impl Task {
             is_awaited |= local.is_offered_to(session);
         }
         if is_awaited {
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 }

@@ -125,7 +125,7 @@ impl Task {
         if env.load_now().full
             || self.spec.as_ref().is_some_and(|spec| self.is_full_here(env, spec))
         {
-            env.agenda.waiting_for_slot.insert(self.name.clone());
+            env.scheduler.waiting_for_slot.insert(self.name.clone());
         }
         let Some((rank, purpose)) = self.takeover_rank(env, &top) else { return };
         let timing = &env.config.timing;

@@ -37,7 +37,7 @@ impl ClaimWindow {
 impl Task {
     /// Counts the task's open claim, and lifts the limit once a claim starts or withdraws. Call after each change.
     pub(crate) fn count_open_claim(&self, env: &mut Env) {
-        let window = &mut env.agenda.claim_window;
+        let window = &mut env.scheduler.claim_window;
         if env.now.at >= window.until {
             return;
         }

@@ -321,7 +321,7 @@ fn a_late_question_does_not_bring_its_writers_claim_back() {
         let spec = world.nodes[source].machine.spec(&name("a")).unwrap().clone();
         world.move_to(source, "a", &third.node);
         world.run_for(S * 6);
-        let asks = vec![Question { claim, spec, previous_owner: None, needs_testimony: false }];
+        let asks = vec![Question { claim, spec, previous_owner: None, needs_crash_report: false }];
         let message = Message::Ask { asks };
         world.give(&replica, Event::Message { from: source.clone(), message });
         world.give(source, Event::Cordon(true));

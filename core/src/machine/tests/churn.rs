@@ -7,12 +7,12 @@ use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
 use crate::io::{Event, Notice};
-use crate::machine::agenda::Agenda;
 use crate::machine::env::Outbox;
 use crate::machine::fence::stall::ProcessHealth;
 use crate::machine::knowledge::KnownNames;
 use crate::machine::own_claims::OwnClaims;
 use crate::machine::run::versions::Revisions;
+use crate::machine::scheduler::Scheduler;
 use crate::machine::takeover::ForgottenSessions;
 use crate::machine::takeover::evidence::PeerEvidence;
 use crate::machine::task::Task;
@@ -66,8 +66,8 @@ fn sizes(machine: &Machine) -> Vec<(&'static str, usize)> {
                 punctual_until: _,
                 blocked_by: _,
             },
-        agenda:
-            Agenda {
+        scheduler:
+            Scheduler {
                 dirty,
                 vacant,
                 deferred: later,

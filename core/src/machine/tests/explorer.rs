@@ -305,7 +305,7 @@ impl State {
                 deaths: Default::default(),
                 newest_copy: None,
                 only_copy_hash: None,
-                testimony: None,
+                crash_report: None,
                 history: NameHistory::Known,
                 name: claim.name.clone(),
                 epoch: claim.epoch,
@@ -369,8 +369,11 @@ impl State {
             }
         }
         let machine = &self.machines[at];
-        self.digests[at] =
-            digest(&(&machine.tasks, &machine.env.known.claims, machine.env.agenda.next_start_id));
+        self.digests[at] = digest(&(
+            &machine.tasks,
+            &machine.env.known.claims,
+            machine.env.scheduler.next_start_id,
+        ));
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {

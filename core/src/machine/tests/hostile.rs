@@ -85,7 +85,7 @@ fn header() -> impl Strategy<Value = Header> {
 
 fn question() -> impl Strategy<Value = Question> {
     (wild_claim(), spec(), prop::option::of(session())).prop_map(|(claim, spec, from)| Question {
-        needs_testimony: claim.number % 2 == 0,
+        needs_crash_report: claim.number % 2 == 0,
         claim,
         spec,
         previous_owner: from,
@@ -145,7 +145,7 @@ fn plain() -> impl Strategy<Value = Message> {
                 deaths: Default::default(),
                 newest_copy: None,
                 only_copy_hash: None,
-                testimony: None,
+                crash_report: None,
                 history: NameHistory::Known,
                 name: name.clone(),
                 epoch,
@@ -351,7 +351,7 @@ fn run_and_pause(machine: &mut Machine, mut now: Now, nodes: &[SessionId]) -> Re
                         deaths: Default::default(),
                         newest_copy: None,
                         only_copy_hash: None,
-                        testimony: None,
+                        crash_report: None,
                         history: NameHistory::Known,
                         name: ask.claim.name.clone(),
                         epoch: ask.claim.epoch,
@@ -451,7 +451,7 @@ fn a_flood_of_names_sessions_and_askers_does_not_fill_memory() {
                     claim: claim.clone(),
                     spec: spec.clone(),
                     previous_owner: None,
-                    needs_testimony: false,
+                    needs_crash_report: false,
                 }],
             },
             Message::FoundOnDisk { runs: vec![(name.clone(), run, None)] },

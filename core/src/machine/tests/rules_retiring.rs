@@ -60,7 +60,7 @@ fn assert_only_tombstones(world: &World) {
         let (at, env) = (&node.session, &node.machine.env);
         let left = node.machine.tasks.iter().next();
         assert!(left.is_none(), "{at}: {left:#?}");
-        let (alarms, whole) = (env.agenda.alarms.len(), env.retired.unretired_ends.len());
+        let (alarms, whole) = (env.scheduler.alarms.len(), env.retired.unretired_ends.len());
         assert_eq!(
             (alarms, whole, env.known.ended_count, env.families.len()),
             (0, 0, 0, 0),

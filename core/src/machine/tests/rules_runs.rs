@@ -317,7 +317,7 @@ fn a_stale_copy_of_an_older_run_ends_no_newer_one() {
         deaths: Default::default(),
         newest_copy: None,
         only_copy_hash: None,
-        testimony: None,
+        crash_report: None,
         history: NameHistory::Known,
         name: name("a"),
         epoch: claim.epoch,

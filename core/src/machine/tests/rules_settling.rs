@@ -122,7 +122,7 @@ fn a_node_that_answered_ok_refuses_lower_offers() {
             claim: asked,
             spec: spec.clone(),
             previous_owner: None,
-            needs_testimony: false,
+            needs_crash_report: false,
         }],
     };
     world.record_messages = true;
@@ -263,7 +263,7 @@ fn a_header_that_overtakes_an_end_causes_no_second_run() {
             claim: claimed.clone(),
             spec,
             previous_owner: None,
-            needs_testimony: false,
+            needs_crash_report: false,
         }],
     };
     world.give(at, Event::Message { from: claimant.clone(), message: ask });
@@ -362,7 +362,7 @@ fn an_answer_to_an_earlier_claim_does_not_settle_a_later_one() {
         deaths: Default::default(),
         newest_copy: None,
         only_copy_hash: None,
-        testimony: None,
+        crash_report: None,
         history: NameHistory::Known,
         name: name("a"),
         epoch: first.epoch,
@@ -407,7 +407,7 @@ fn a_claimant_asks_every_node_that_has_asked_it() {
         claim: theirs.clone(),
         spec: spec(7),
         previous_owner: None,
-        needs_testimony: false,
+        needs_crash_report: false,
     };
     let message = relayed(Message::Ask { asks: vec![question] });
     machine.handle(now, Event::Message { from: peer.clone(), message });
@@ -427,7 +427,7 @@ fn a_claimant_asks_every_node_that_has_asked_it() {
             deaths: Default::default(),
             newest_copy: None,
             only_copy_hash: None,
-            testimony: None,
+            crash_report: None,
             history: NameHistory::Known,
             name: name("a"),
             epoch: mine.epoch,
@@ -494,7 +494,7 @@ fn answered(claim: &Claim, verdict: Verdict, askers: Vec<SessionId>) -> Message 
             deaths: Default::default(),
             newest_copy: None,
             only_copy_hash: None,
-            testimony: None,
+            crash_report: None,
             history: NameHistory::Known,
             name,
             epoch,

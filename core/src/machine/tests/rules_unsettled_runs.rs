@@ -99,7 +99,7 @@ fn a_claimant_that_stepped_back_waits_before_it_claims_again() {
             known_claims: Vec::new(),
             newest_copy: None,
             only_copy_hash: None,
-            testimony: None,
+            crash_report: None,
             history: NameHistory::Unknown,
         };
         let message = Message::Answers { answers: vec![answer] };

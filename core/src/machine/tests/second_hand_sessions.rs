@@ -83,7 +83,7 @@ fn a_session_known_only_from_reports_is_declared_silent_and_forgotten_with_its_c
         deaths: Default::default(),
         newest_copy: None,
         only_copy_hash: None,
-        testimony: None,
+        crash_report: None,
         history: NameHistory::Known,
         name: name("invented"),
         epoch: live.epoch,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BATCH_DELAY, Peer, Readers, Registrar, delta_message, position_message};
+use super::{AwaitedPeers, BATCH_DELAY, Peer, Registrar, delta_message, position_message};
 use crate::ids::SessionId;
 use crate::names::io::Action;
 use crate::names::message::Message;
@@ -64,7 +64,7 @@ impl Registrar {
     }
 
     /// Begins a wait, and requests an acknowledgement from each peer that was sent the whole table and has not confirmed it.
-    pub(super) fn await_readers(&mut self, call: u64, readers: Readers) {
+    pub(super) fn await_readers(&mut self, call: u64, readers: AwaitedPeers) {
         let head = self.own_table.head;
         self.awaiting_peers.push((call, head, readers));
         let open = |peer: &&mut Peer| {
@@ -132,14 +132,14 @@ impl Registrar {
         for (call, position, readers) in std::mem::take(&mut self.awaiting_peers) {
             let has_read = |peer: &Peer| peer.acked_upto.is_some_and(|upto| upto >= position);
             let is_over = match readers {
-                Readers::AtLeast(count) => {
+                AwaitedPeers::AtLeast(count) => {
                     self.peers.values().filter(|peer| has_read(peer)).count() >= count
                 }
-                Readers::LockWitnesses => {
+                AwaitedPeers::LockWitnesses => {
                     let readers = self.peers.iter().filter(|(_, peer)| has_read(peer));
                     self.may_lock(&readers.map(|(session, _)| session.clone()).collect())
                 }
-                Readers::Linked { deadline } => {
+                AwaitedPeers::Linked { deadline } => {
                     for peer in self.peers.values_mut().filter(|peer| !has_read(peer)) {
                         peer.is_silent |= self.now >= deadline;
                     }

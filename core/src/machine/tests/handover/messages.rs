@@ -89,7 +89,7 @@ fn a_source_that_has_decided_answers_for_its_target() {
             claim,
             spec: spec.clone(),
             previous_owner: None,
-            needs_testimony: false,
+            needs_crash_report: false,
         }];
         let message = Message::Ask { asks };
         world.give(&owner, Event::Message { from: asker.clone(), message });

@@ -16,19 +16,19 @@ use crate::members::Peer;
 use crate::message::Message;
 use crate::time::Time;
 
-/// The most names from [`Agenda::vacant`] or [`Agenda::deferred`] that are evaluated in one batch.
+/// The most names from [`Scheduler::vacant`] or [`Scheduler::deferred`] that are evaluated in one batch.
 pub(super) const BATCH_SIZE: usize = 64;
 
 /// The names whose tasks need evaluation, and when each is due.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct Scheduler {
     /// Names to evaluate before `handle` returns.
     pub dirty: BTreeSet<Name>,
     /// Names claimed by a session that is gone. They are evaluated in batches, so that the first tasks start early.
     pub vacant: BTreeSet<Name>,
     /// Names to evaluate in batches once `vacant` is empty. There may be very many.
     pub deferred: BTreeSet<Name>,
-    /// During a takeover of many tasks, `Agenda::deferred` waits until this time.
+    /// During a takeover of many tasks, `Scheduler::deferred` waits until this time.
     pub takeover_until: Time,
     pub claim_window: ClaimWindow,
     pub postponed: PostponedCopies,
@@ -190,48 +190,48 @@ impl Machine {
                 self.tasks.get(name).is_some_and(|it| it.has_peer_as_first_taker(&self.env))
             };
             let of_peers: Vec<Name> = names.extract_if(.., is_of_peer).collect();
-            self.env.agenda.deferred.extend(of_peers);
+            self.env.scheduler.deferred.extend(of_peers);
             let duration = TICK_INTERVAL.min(self.env.config.timing.takeover_delay);
-            self.env.agenda.takeover_until = self.env.now.at + duration;
-            self.env.agenda.claim_window = ClaimWindow::new(self.env.now.at + duration / 2);
+            self.env.scheduler.takeover_until = self.env.now.at + duration;
+            self.env.scheduler.claim_window = ClaimWindow::new(self.env.now.at + duration / 2);
         }
-        self.env.agenda.vacant.extend(names);
+        self.env.scheduler.vacant.extend(names);
         self.env.mark_batch_dirty();
     }
 
     /// Whether a takeover of many tasks has just begun. The caller should then postpone work that is not urgent.
     pub fn is_taking_over(&self) -> bool {
-        self.env.now.at < self.env.agenda.takeover_until
+        self.env.now.at < self.env.scheduler.takeover_until
     }
 
     fn evaluate_dirty(&mut self) {
         let mut rounds = 0;
         // An evaluation can make a name dirty again. Each rule makes progress, so a few rounds suffice, and the limit
         // keeps a bug from becoming a livelock.
-        while !self.env.agenda.dirty.is_empty() && rounds < 8 {
+        while !self.env.scheduler.dirty.is_empty() && rounds < 8 {
             rounds += 1;
-            for name in std::mem::take(&mut self.env.agenda.dirty) {
+            for name in std::mem::take(&mut self.env.scheduler.dirty) {
                 self.update(&name, Task::evaluate);
             }
         }
-        for name in std::mem::take(&mut self.env.agenda.dirty) {
+        for name in std::mem::take(&mut self.env.scheduler.dirty) {
             self.env.set_alarm_in(&name, TICK_INTERVAL);
         }
     }
 
     /// Marks the names of at most `max` due alarms as dirty.
     pub(crate) fn fire_alarms(&mut self, max: usize) {
-        if let Some((at, latest)) = self.env.agenda.review_window {
+        if let Some((at, latest)) = self.env.scheduler.review_window {
             self.review_if_due(at, latest);
         }
         for _ in 0..max {
-            let Some((at, name)) = self.env.agenda.alarms.first().cloned() else { break };
+            let Some((at, name)) = self.env.scheduler.alarms.first().cloned() else { break };
             if at > self.env.now.at {
                 break;
             }
-            self.env.agenda.alarms.pop_first();
-            self.env.agenda.alarm_of.remove(&name);
-            self.env.agenda.dirty.insert(name);
+            self.env.scheduler.alarms.pop_first();
+            self.env.scheduler.alarm_of.remove(&name);
+            self.env.scheduler.dirty.insert(name);
         }
     }
 
@@ -241,9 +241,9 @@ impl Machine {
             return;
         }
         let starting = self.tasks.locals().any(|task| task.is_starting());
-        self.env.agenda.review_window = (starting && now < latest)
+        self.env.scheduler.review_window = (starting && now < latest)
             .then(|| (now + TICK_INTERVAL + self.env.members.lag(), latest));
-        if self.env.agenda.review_window.is_none() {
+        if self.env.scheduler.review_window.is_none() {
             self.schedule_kept_and_running();
             self.schedule_end_copies();
         }
@@ -260,7 +260,7 @@ impl Env {
     }
 
     pub(crate) fn mark_claims_dirty(&mut self, session: &SessionId) {
-        self.agenda.dirty.extend(self.known.claims.names_of(session));
+        self.scheduler.dirty.extend(self.known.claims.names_of(session));
     }
 
     /// Re-evaluates a peer's claims after its state has changed, and later the tasks here that may wait for a node.
@@ -272,21 +272,21 @@ impl Env {
     /// Schedules an evaluation of `name` at `at`. A name has one alarm, and the earlier time wins, so a waiting rule
     /// must set its alarm again on each evaluation.
     pub(crate) fn set_alarm(&mut self, name: &Name, at: Time) {
-        match self.agenda.alarm_of.get(name) {
+        match self.scheduler.alarm_of.get(name) {
             Some(set) if *set <= at => {}
             set => {
                 if let Some(set) = set {
-                    self.agenda.alarms.remove(&(*set, name.clone()));
+                    self.scheduler.alarms.remove(&(*set, name.clone()));
                 }
-                self.agenda.alarms.insert((at, name.clone()));
-                self.agenda.alarm_of.insert(name.clone(), at);
+                self.scheduler.alarms.insert((at, name.clone()));
+                self.scheduler.alarm_of.insert(name.clone(), at);
             }
         }
     }
 
     pub(crate) fn cancel_alarm(&mut self, name: &Name) {
-        if let Some(at) = self.agenda.alarm_of.remove(name) {
-            self.agenda.alarms.remove(&(at, name.clone()));
+        if let Some(at) = self.scheduler.alarm_of.remove(name) {
+            self.scheduler.alarms.remove(&(at, name.clone()));
         }
     }
 
@@ -299,14 +299,14 @@ impl Env {
     /// large, and vacant names are more urgent.
     pub(crate) fn schedule_review(&mut self) {
         let now = self.now.at;
-        self.agenda
+        self.scheduler
             .review_window
             .get_or_insert((now + TICK_INTERVAL, now + self.config.timing.convergence()));
     }
 
     pub(crate) fn mark_batch_dirty(&mut self) {
-        let Agenda { vacant, deferred, dirty, takeover_until, claim_window: window, .. } =
-            &mut self.agenda;
+        let Scheduler { vacant, deferred, dirty, takeover_until, claim_window: window, .. } =
+            &mut self.scheduler;
         let mut next_deferred =
             || (self.now.at >= *takeover_until).then(|| deferred.pop_first())?;
         let next = std::iter::from_fn(|| vacant.pop_first().or_else(&mut next_deferred));

@@ -10,21 +10,21 @@ use crate::ids::{Kind, Name};
 
 /// A task's position in the queue. The lowest starts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn {
+pub(super) struct QueuePosition {
     priority: Reverse<i32>,
     /// Children start first, because finishing begun work frees more resources than beginning new work does.
     ancestors: Reverse<usize>,
     arrival: u64,
 }
 
-impl Turn {
+impl QueuePosition {
     pub(super) fn of(arrival: u64, task: &QueuedTask) -> Self {
         let ancestors = family::ancestors(&task.spec.name).count();
         Self { priority: Reverse(task.priority), ancestors: Reverse(ancestors), arrival }
     }
 }
 
-type OrderedTasks = BTreeMap<Turn, Name>;
+type OrderedTasks = BTreeMap<QueuePosition, Name>;
 
 /// The tasks with one limit key, or with none.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ struct LimitGroup {
 
 impl LimitGroup {
     /// The first task of each subqueue that is not blocked.
-    fn heads(&self) -> impl Iterator<Item = (&Kind, &Turn, &Name)> {
+    fn heads(&self) -> impl Iterator<Item = (&Kind, &QueuePosition, &Name)> {
         let open = self.subqueues.iter().filter(|((kind, max), _)| {
             !self.is_closed && self.used_slots < *max && !self.deferred.contains(kind)
         });
@@ -53,7 +53,7 @@ impl LimitGroup {
 
 /// An index of the queued tasks, which finds the next one to start.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct QueueOrder {
     /// The current time in Unix milliseconds. Tasks whose start time is not later are due.
     now_ms: u64,
     /// The tasks that are not due, by start time and arrival.
@@ -63,7 +63,7 @@ pub(super) struct Turns {
     heads: BTreeMap<Kind, OrderedTasks>,
 }
 
-impl Turns {
+impl QueueOrder {
     /// Adds a task. Adding it again changes nothing.
     pub(super) fn insert(&mut self, arrival: u64, task: &QueuedTask) {
         self.remove(arrival, task);
@@ -74,16 +74,20 @@ impl Turns {
         }
         let (key, subqueue) = subqueue_of(task);
         self.edit_group(key, |group| {
-            group.subqueues.entry(subqueue).or_default().insert(Turn::of(arrival, task), name);
+            group
+                .subqueues
+                .entry(subqueue)
+                .or_default()
+                .insert(QueuePosition::of(arrival, task), name);
         });
     }
 
     pub(super) fn remove(&mut self, arrival: u64, task: &QueuedTask) {
         self.not_yet_due.remove(&(task.not_before_ms, arrival));
-        let ((key, subqueue), turn) = (subqueue_of(task), Turn::of(arrival, task));
+        let ((key, subqueue), position) = (subqueue_of(task), QueuePosition::of(arrival, task));
         let tasks = self.groups.get(&key).and_then(|group| group.subqueues.get(&subqueue));
-        if tasks.is_some_and(|tasks| tasks.contains_key(&turn)) {
-            self.edit_group(key, |group| remove_from(&mut group.subqueues, &subqueue, &turn));
+        if tasks.is_some_and(|tasks| tasks.contains_key(&position)) {
+            self.edit_group(key, |group| remove_from(&mut group.subqueues, &subqueue, &position));
         }
     }
 
@@ -98,11 +102,11 @@ impl Turns {
     }
 
     /// The first task that is due, not blocked, and not of a `refused` kind.
-    pub(super) fn first_ready(&self, refused: &BTreeSet<Kind>) -> Option<(Turn, &Name)> {
+    pub(super) fn first_ready(&self, refused: &BTreeSet<Kind>) -> Option<(QueuePosition, &Name)> {
         let subqueues = self.heads.iter().filter(|(kind, _)| !refused.contains(*kind));
         subqueues
             .filter_map(|(_, subqueue)| subqueue.first_key_value())
-            .map(|(turn, name)| (*turn, name))
+            .map(|(position, name)| (*position, name))
             .min()
     }
 
@@ -129,13 +133,13 @@ impl Turns {
         });
     }
 
-    /// Applies `change` to a group, and keeps `Turns::heads` up to date.
+    /// Applies `change` to a group, and keeps `QueueOrder::heads` up to date.
     fn edit_group(&mut self, key: Option<Name>, change: impl FnOnce(&mut LimitGroup)) {
         let group = self.groups.entry(key.clone()).or_default();
-        group.heads().for_each(|(kind, turn, _)| remove_from(&mut self.heads, kind, turn));
+        group.heads().for_each(|(kind, position, _)| remove_from(&mut self.heads, kind, position));
         change(group);
-        for (kind, turn, name) in group.heads() {
-            self.heads.entry(kind.clone()).or_default().insert(*turn, name.clone());
+        for (kind, position, name) in group.heads() {
+            self.heads.entry(kind.clone()).or_default().insert(*position, name.clone());
         }
         if group.used_slots == 0
             && !group.is_closed
@@ -157,10 +161,14 @@ fn subqueue_of(task: &QueuedTask) -> (Option<Name>, (Kind, usize)) {
     (key, (task.spec.kind.clone(), max.map_or(usize::MAX, |max| max as usize)))
 }
 
-fn remove_from<K: Ord>(subqueues: &mut BTreeMap<K, OrderedTasks>, key: &K, turn: &Turn) {
+fn remove_from<K: Ord>(
+    subqueues: &mut BTreeMap<K, OrderedTasks>,
+    key: &K,
+    position: &QueuePosition,
+) {
     if subqueues
         .get_mut(key)
-        .is_some_and(|subqueue| subqueue.remove(turn).is_some() && subqueue.is_empty())
+        .is_some_and(|subqueue| subqueue.remove(position).is_some() && subqueue.is_empty())
     {
         subqueues.remove(key);
     }
