@@ -34,7 +34,8 @@ mod task;
 mod tasks;
 mod unresponsive;
 
-// The rules, by what happens to a task. Each folder adds methods to `Machine`, `Task` and `Env`.
+// The rules, by what happens to a task. Each folder adds methods to `Machine`, `Task` and `Env`, and lists in its
+// `mod.rs` those that the others may call.
 mod begin;
 mod conflict;
 mod end;
@@ -280,7 +281,7 @@ impl Env {
     }
 
     /// The linked peer that can relay messages to `session` (Rule 2). `None` if `session` has a direct link.
-    pub(crate) fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
+    fn relay_to(&self, session: &SessionId) -> Option<&SessionId> {
         let peer = self.members.get(session).filter(|peer| !peer.linked)?;
         let (via, _) = peer.relay.as_ref()?;
         self.is_linked(via).then_some(via)
@@ -339,7 +340,7 @@ impl Env {
     }
 
     /// Whether this build can read a version of a kind's state.
-    pub(crate) fn can_read(&self, kind: &Kind, version: u32) -> bool {
+    fn can_read(&self, kind: &Kind, version: u32) -> bool {
         self.config.record.kinds.get(kind).is_some_and(|versions| versions.reads(version))
     }
 

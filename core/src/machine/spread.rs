@@ -50,7 +50,7 @@ struct CopySafety {
 }
 
 impl CopySafety {
-    fn covers(self, other: Self) -> bool {
+    pub(crate) fn covers(self, other: Self) -> bool {
         (self.can_run || !other.can_run)
             && (self.has_disk || !other.has_disk)
             && self.distance >= other.distance

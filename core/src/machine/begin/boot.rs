@@ -64,7 +64,7 @@ impl Boot {
     }
 
     /// How well this node knows the task names from before its start. Once up for `timeout`, it counts as knowing all.
-    pub(crate) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
+    pub(super) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
         let is_new = self.up_since.is_none_or(|up| now.since(up) < timeout);
         match self.missing_nodes.is_empty() {
             _ if !is_new => NameHistory::Known,
@@ -246,7 +246,7 @@ impl Machine {
 
 impl Env {
     /// Whether the nodes of the saved member list are back, or the wait for them has timed out.
-    pub(crate) fn is_boot_wait_over(&self) -> bool {
+    pub(super) fn is_boot_wait_over(&self) -> bool {
         let Some(up_since) = self.boot.up_since else { return false };
         let (now, timing) = (self.now.at, &self.config.timing);
         let are_back = self.boot.missing_nodes.is_empty();
@@ -260,7 +260,7 @@ impl Env {
     }
 
     /// Whether this node drains and is short of time, so that it hands over the runs on its disk without waiting.
-    pub(crate) fn is_drain_out_of_time(&self) -> bool {
+    pub(super) fn is_drain_out_of_time(&self) -> bool {
         self.status.state == NodeState::Draining && !self.has_time_to_drain()
     }
 }

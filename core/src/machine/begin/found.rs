@@ -47,19 +47,19 @@ impl FoundRun {
         matches!(self.location, FoundAt::Here { .. })
     }
 
-    pub(crate) const fn is_damaged(&self) -> bool {
+    pub(super) const fn is_damaged(&self) -> bool {
         matches!(self.location, FoundAt::Here { damaged: true })
     }
 
     /// The nodes that have reported a checkpoint of `run`.
-    pub(crate) fn holders(&self, run: RunId) -> Vec<NodeId> {
+    pub(super) fn holders(&self, run: RunId) -> Vec<NodeId> {
         let have = self.finders.iter().filter(|(_, (of, best))| *of == run && best.is_some());
         have.map(|(session, _)| session.node.clone()).take(limits::PER_NAME).collect()
     }
 }
 
 impl Task {
-    pub(crate) fn load_stored_run(&mut self, env: &mut Env, stored: StoredRun) {
+    pub(super) fn load_stored_run(&mut self, env: &mut Env, stored: StoredRun) {
         let run = stored.spec.run;
         if env.is_archived(&stored) {
             return self.discard_run(env, run);
@@ -116,7 +116,7 @@ impl Task {
     }
 
     /// Announces the found run to lookups, unless that run or a later one has ended. Call after loading the whole disk.
-    pub(crate) fn report_found_run(&mut self, env: &mut Env) {
+    pub(super) fn report_found_run(&mut self, env: &mut Env) {
         let Some(run) = self.found_run() else { return };
         if self.end.as_deref().is_some_and(|end| end.claim.run >= run) {
             return self.drop_found_run(env);
@@ -133,7 +133,7 @@ impl Task {
     }
 
     /// Raises `FoundRun::floor`, so that the run resumes only from the newest readable of `headers`, or a descendant.
-    pub(crate) fn raise_found_floor(&mut self, env: &Env, headers: &[Header]) {
+    pub(super) fn raise_found_floor(&mut self, env: &Env, headers: &[Header]) {
         let needs_disks = self.was_found_without_store(env);
         let Some(found) = self.found_on_disk.as_deref_mut().filter(|_| needs_disks) else { return };
         // After a rollback, `resume` may go back to a version that this build reads (Rule 31).
@@ -144,7 +144,7 @@ impl Task {
     }
 
     /// Records a run that a peer has on its disk, so that this node claims the run if the peer does not.
-    pub(crate) fn adopt_found_run(
+    pub(super) fn adopt_found_run(
         &mut self,
         env: &mut Env,
         from: &SessionId,
@@ -213,7 +213,7 @@ impl Task {
     }
 
     /// Claims a found run once it is this node's turn. `since` is the time at which this node came up.
-    pub(crate) fn claim_found_run(&mut self, env: &mut Env, since: Time) {
+    pub(super) fn claim_found_run(&mut self, env: &mut Env, since: Time) {
         let Some(found) = self.found_on_disk.as_deref() else { return };
         if self.is_taken_or_ended(&found.spec) || self.active_local().is_some() {
             // The run has ended or is claimed, so ordinary takeover rules apply. The local files are a replica.

@@ -38,7 +38,7 @@ impl Machine {
 impl Task {
     /// Gives up a found run that another node has claimed. If the local checkpoint may be newer, first asks the owner
     /// for its checkpoints.
-    pub(crate) fn yield_found_run(&mut self, env: &mut Env) {
+    pub(super) fn yield_found_run(&mut self, env: &mut Env) {
         let run = self.found_run();
         let can_reconcile = |owner: &&Claim| {
             Some(owner.run) == run
@@ -69,7 +69,7 @@ impl Task {
     }
 
     /// Reports the state on this disk as lost if a fresh run has replaced its run. Returns whether that is the case.
-    pub(crate) fn report_fresh_start(&self, env: &mut Env) -> bool {
+    pub(super) fn report_fresh_start(&self, env: &mut Env) -> bool {
         let Some(run) = self.boot_checkpoint(env).map(|header| header.run) else { return false };
         let is_fresh = |it: &Claim| {
             it.is_established() && it.run.number <= run.number && it.run.uuid > run.uuid
@@ -114,7 +114,7 @@ impl Task {
     }
 
     /// Compares the found checkpoint with the owner's list `theirs`, and sends it as a branch if the owner lacks it.
-    pub(crate) fn compare_with_owner(
+    pub(super) fn compare_with_owner(
         &mut self,
         env: &mut Env,
         from: &SessionId,

@@ -88,7 +88,7 @@ impl Env {
     }
 
     /// Whether a new run must wait for an absent node whose disk may have its name. Kinds in the store do not.
-    pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
+    pub(super) fn delays_new_run(&self, kind: &Kind) -> bool {
         self.restart.missing_nodes().next().is_some() && !self.config.is_in_store(kind)
     }
 
@@ -252,7 +252,7 @@ impl Env {
         }
     }
 
-    pub(crate) fn send_restart_status(&mut self) {
+    fn send_restart_status(&mut self) {
         let can_relay = |via| self.members.has_record(via);
         let due = self.members.iter().filter(|(session, peer)| {
             peer.has_record()
@@ -275,7 +275,7 @@ impl Task {
         env.has_stale_files() && self.was_found_without_store(env)
     }
 
-    pub(crate) fn was_found_without_store(&self, env: &Env) -> bool {
+    pub(super) fn was_found_without_store(&self, env: &Env) -> bool {
         self.unclaimed_found_run()
             .is_some_and(|it| !env.config.last_stop.kinds_in_store.contains(&it.kind))
     }
@@ -287,7 +287,7 @@ impl Task {
     }
 
     /// Reports a run that is about to resume although an awaited node has not returned.
-    pub(crate) fn report_stale_resume(&self, env: &mut Env) {
+    pub(super) fn report_stale_resume(&self, env: &mut Env) {
         if !env.restart.skipped_nodes.is_empty() && self.was_found_without_store(env) {
             let fallback = format!(
                 "continued from a checkpoint that may be older than the one on {}",

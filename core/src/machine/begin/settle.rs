@@ -16,6 +16,7 @@ use crate::io::{Action, CallError, Cause};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::activity::{Activity, Settling};
+use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::{Arrival, Caller, Local, PeerCopy, PriorState, Purpose};
 use crate::machine::phases::{FinalPhase, StoppedPhase};
 use crate::machine::task::Task;
@@ -245,7 +246,7 @@ impl Task {
     }
 
     /// Asks the callers' nodes in addition to the witnesses, because those nodes look up the name next.
-    pub(crate) fn ask_callers(&mut self, env: &mut Env) {
+    pub(super) fn ask_callers(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         if !matches!(&local.activity, Activity::Settling(settling) if settling.ask_all_at.is_some())
         {
@@ -396,7 +397,7 @@ impl Task {
     }
 
     /// Withdraws this node's claim in favour of `holder`, whose run the waiting callers then join.
-    pub(crate) fn withdraw_claim(&mut self, env: &mut Env, holder: Claim) {
+    pub(super) fn withdraw_claim(&mut self, env: &mut Env, holder: Claim) {
         let (run, won) = (holder.run, holder.is_established() || holder.session == env.config.me);
         if holder.session != env.config.me {
             self.learn_claim(env, holder);
@@ -514,7 +515,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn restart_answer_timeout(&mut self, env: &mut Env) {
+    pub(super) fn restart_answer_timeout(&mut self, env: &mut Env) {
         let until = env.now.at + env.config.timing.convergence();
         match self.local.as_deref_mut().map(|local| &mut local.activity) {
             Some(Activity::Settling(settling)) => settling.until = until,
@@ -541,7 +542,7 @@ impl Task {
 
     /// Withdraws a settled claim that has not started yet, if a higher claim has begun or the run has ended. For
     /// example, the old owner may have seen this claim and raised its epoch. Returns whether the claim was withdrawn.
-    pub(crate) fn withdraw_if_beaten(&mut self, env: &mut Env) -> bool {
+    pub(super) fn withdraw_if_beaten(&mut self, env: &mut Env) -> bool {
         let local = self.local.as_deref();
         let better = local.and_then(|local| self.winning_claim(env, &local.claim()));
         let better =
@@ -638,7 +639,7 @@ impl Env {
 
     /// Whether a takeover must keep waiting for answers, because no peer confirms receiving this node's datagrams. This
     /// node may then be partitioned from an owner that is still running.
-    pub(crate) fn is_taker_isolated(&self, local: &Local) -> bool {
+    pub(super) fn is_taker_isolated(&self, local: &Local) -> bool {
         is_takeover(local.arrival.cause)
             && !self.members.may_settle_unanswered(self.now.at, local.draft.terms.mode)
     }
@@ -647,6 +648,16 @@ impl Env {
     pub(crate) fn is_void(&self, claim: &Claim) -> bool {
         claim.session != self.config.me
             && (self.members.is_gone(&claim.session) || self.is_forgotten(&claim.session))
+    }
+
+    /// Whether a retried run still waits for a replica to have its state, since its first step may crash this process.
+    fn retry_awaits_replica(&self, local: &Local) -> bool {
+        local.latest.as_deref().is_some_and(|last| {
+            let waited = self.now.at.since(local.replicas.copies.sent_at);
+            self.commit_holder_count(local) == 0
+                && local.replicas.accepting_count() > 0
+                && waited < transfer_timeout(last.len)
+        })
     }
 }
 

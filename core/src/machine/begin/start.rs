@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::claim::{Claim, Phase, Spec};
+use crate::branch::Header;
+use crate::claim::{Claim, Phase, Seed, Spec};
 use crate::ids::{Kind, RunId, SessionId};
 use crate::io::{CallError, Cause};
 use crate::machine::local::{Caller, Purpose};
@@ -59,7 +60,7 @@ struct PendingStart {
 /// `Timing::convergence`.
 const REMOTE_START_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn require_same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
+pub(super) fn require_same_kind(asked: &Kind, of: &Kind) -> Result<(), CallError> {
     if asked == of { Ok(()) } else { Err(CallError::OtherKind(of.clone())) }
 }
 
@@ -212,7 +213,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn wait_for_claim(
+    pub(super) fn wait_for_claim(
         &mut self,
         env: &mut Env,
         mut spec: Spec,
@@ -500,6 +501,44 @@ impl Task {
 
     pub(crate) fn answer_callers(&mut self, env: &mut Env, result: Result<RunId, CallError>) {
         self.edit_local(|local| env.reply_to_all(std::mem::take(&mut local.callers), result));
+    }
+
+    /// Claims a new run on this node, with the last state of the name's cancelled run.
+    fn claim_with_seed(
+        &mut self,
+        env: &mut Env,
+        spec: Spec,
+        Seed { header, state }: Seed,
+        callers: Vec<Caller>,
+    ) {
+        let purpose = match self.may_take(env, &spec, Some(header.state_version)) {
+            true => Purpose::Run,
+            false => Purpose::Custody,
+        };
+        self.claims.raise_epoch(header.position.epoch);
+        self.claim(env, spec.clone(), Cause::Start, purpose);
+        let header = Header {
+            run: spec.run,
+            writer: env.config.me.clone(),
+            lineage: Vec::new(),
+            start: None,
+            wait: None,
+            ended_wait: None,
+            signals: None,
+            children: None,
+            more_handled: None,
+            ..header
+        };
+        let targets = self.replica_targets(env);
+        self.edit_local(|local| {
+            local.callers.extend(callers);
+            (local.draft.is_declared, local.draft.checkpointed) = (true, true);
+            (local.prior.checkpointed, local.latest) = (true, Some(header.clone().into()));
+        });
+        self.publish(env);
+        self.keep_checkpoint(env, &spec, header.clone(), state.clone(), None);
+        self.replicate_now(env, targets, &header, &state);
+        self.ask_callers(env);
     }
 }
 

@@ -72,7 +72,7 @@ impl Ballots {
 
 impl Task {
     /// Enters the state `Voting`. The task starts from the state `from` once it has the votes and its start is on disk.
-    pub(crate) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
+    pub(super) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
         let until = env.now.at + VOTE_TIMEOUT;
         // Store a new run now: the call of `run` has returned, voting can be slow, and no checkpoint is on disk yet.
         let is_new = from.header().is_none();

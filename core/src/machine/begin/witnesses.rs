@@ -20,11 +20,11 @@ use crate::record::NodeState;
 const WITNESS_COUNT: usize = 3;
 
 /// If the witnesses have not answered within this time, the claimant asks all peers.
-pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Task {
     /// The peers to ask about a new run, or `None` if all peers must be asked.
-    pub(crate) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
+    pub(super) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
         // If the name had a run, ask all peers: the unasked would still report that run, unless they read the store.
         let is_new = || {
             !self.is_in_use()
@@ -59,7 +59,7 @@ impl Task {
 
 impl Answer {
     /// Whether the peer has no sign of another claimant, past or present.
-    pub(crate) fn knows_no_rival(&self) -> bool {
+    pub(super) fn knows_no_rival(&self) -> bool {
         self.verdict == Verdict::Ok
             && self.askers.is_empty()
             && self.known_claims.is_empty()

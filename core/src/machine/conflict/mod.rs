@@ -21,6 +21,15 @@
 //! loses to another run, or whose run has ended elsewhere, just stops: different runs are never reconciled.
 //!
 //! Start reading at `Task::evaluate_conflict`.
+//!
+//! # Entry points
+//!
+//! The rest of the machine calls only these methods. `tests/entry_points.rs` checks the list.
+//!
+//! - `mod.rs`: `Task::{evaluate_conflict, raise_epoch, release_to_winner, evaluate_pending_branch,
+//!   has_undelivered_branch}`, `Env::is_dead_duplicate`, `Machine::recheck_conflicts`
+//! - `reconcile.rs`: `Task::{evaluate_branches, schedule_reconcile, foreign_branches, load_branches, on_branch_loaded,
+//!   evaluate_reconciling, on_reconciled, renumber_run, notify_losers}`
 
 pub(crate) mod reconcile;
 

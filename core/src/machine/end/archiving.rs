@@ -126,7 +126,7 @@ impl Env {
     }
 
     /// Writes the archives' changes to the disk, if there is one, and reports the removed names.
-    pub(crate) fn store_archive(&mut self) {
+    pub(super) fn store_archive(&mut self) {
         let (mut changes, cached) = {
             let mut archives = self.retired.archives.write();
             (archives.replicated.take_changes(), archives.cached.take_changes())

@@ -20,7 +20,7 @@ use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
 
 impl Env {
-    pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
+    pub(super) fn retention_of(&self, kind: &Kind) -> Duration {
         self.own_retention_of(kind).unwrap_or(self.config.timing.retention)
     }
 
@@ -43,7 +43,7 @@ impl Env {
 impl Task {
     /// How long a run's output is kept. It does not expire while the parent lives (Rule 29), undos remain (Rule 39), a
     /// node declares the task (Rule 49), or its failure needs an operator.
-    pub(crate) fn retention(&self, env: &Env) -> Duration {
+    pub(super) fn retention(&self, env: &Env) -> Duration {
         if self.end.as_deref().is_some_and(|end| end.claim.is_deletion()) {
             return Duration::ZERO;
         }
@@ -281,7 +281,7 @@ impl Task {
 
     /// Forgets the checkpoints of an ended run and of the runs before it. In the checkpoint store, the end itself
     /// replaces those of its own run.
-    pub(crate) fn forget_runs_up_to(&mut self, env: &mut Env, ended: RunId) {
+    pub(super) fn forget_runs_up_to(&mut self, env: &mut Env, ended: RunId) {
         let older: Vec<RunId> = self.branches.keys().copied().filter(|run| *run < ended).collect();
         self.branches.retain(|run, _| *run > ended);
         older.into_iter().for_each(|run| self.discard_run(env, run));

@@ -63,7 +63,7 @@ impl End {
 
 impl Env {
     /// Whether the kind's failures stay until they are resolved. An actor's retention is only about closed actors.
-    pub(crate) fn keeps_failures_of(&self, kind: &Kind) -> bool {
+    pub(super) fn keeps_failures_of(&self, kind: &Kind) -> bool {
         self.own_retention_of(kind).is_none() || self.config.actor_kinds.contains(kind)
     }
 

@@ -7,18 +7,43 @@
 //! `aside.rs` keeps a failure under a second name, `failures.rs` keeps it until it is resolved, and `cleanup.rs`
 //! removes expired records. `retire.rs` replaces the end with a tombstone, which `archiving.rs` keeps, `exchange.rs`
 //! and `reminders.rs` send to new peers, and `restore.rs` turns back into an end.
+//!
+//! # Entry points
+//!
+//! The rest of the machine calls only these methods. `tests/entry_points.rs` checks the list.
+//!
+//! - `mod.rs`: `Task::{stop_for, on_stopped, on_unstoppable, on_ended, on_stuck, end, is_ending, evaluate_ending,
+//!   on_stored_end, on_ended_reply, on_end_from_peer, is_retained, current_command}`
+//! - `archiving.rs`: `Env::{tombstone, archive, unarchive, announce_retired, send_due_tombstones, flush_tombstones}`,
+//!   `Machine::{archived_kind, tick_archive}`
+//! - `aside.rs`: `Machine::set_failure_aside`
+//! - `cleanup.rs`: `Task::{republish_end, end_covering, set_end, drop_end, discard_run, is_failure_revoked,
+//!   has_passed_failure, is_failure_contested, revoke_failure, on_loaded_last_state, evaluate_cleanup,
+//!   forget_if_unused, forget}`
+//! - `exchange.rs`: `Env::{tick_archive_exchange, offer_archive_for_drain, must_pass_archive_on, lacks_archive,
+//!   on_archive_offer, pull_archive, on_archive_pull}`, `Machine::on_archive_page`
+//! - `outputs.rs`: `Task::{start_replicating_end, end_copies, evaluate_end_copies, run_with_output,
+//!   uninformed_publisher, on_loaded_end}`, `Machine::{schedule_end_copies, tick_end_copies}`
+//! - `records.rs`: `Task::{on_flow_record, commands}`
+//! - `reminders.rs`: `Task::tombstone_wait_until`, `Env::tick_tombstone_relay`
+//! - `restore.rs`: `Task::{absorb_late_gossip, unretire_for_claim, restore_end_of_run, restore_end, last_tombstone}`,
+//!   `Env::is_archived`
+//! - `retire.rs`: `Task::{is_in_store, update_end_counts, published_end_at, retire_if_due, on_loaded_for_retirement,
+//!   make_tombstone, retire, purge_if_stopped, has_continued_past_tombstone}`, `Env::{may_retire, has_name_capacity,
+//!   exempt_name_count}`, `Machine::{on_tombstones, tick_retirement}`
+//! - `retry.rs`: `Task::{on_retry, continue_failed_run}`
 
 pub(crate) mod archiving;
 mod aside;
-pub(crate) mod cleanup;
-pub(crate) mod exchange;
+mod cleanup;
+mod exchange;
 pub(crate) mod failures;
 pub(crate) mod outputs;
 mod records;
-pub(crate) mod reminders;
-pub(crate) mod restore;
+mod reminders;
+mod restore;
 pub(crate) mod retire;
-pub(crate) mod retry;
+mod retry;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -340,7 +365,7 @@ impl Task {
         env.set_alarm_in(&self.name, retention);
     }
 
-    pub(crate) fn store_end(
+    fn store_end(
         &mut self,
         env: &mut Env,
         spec: Spec,
@@ -532,7 +557,7 @@ impl Task {
     }
 
     /// Gives up this node's run, because another run of the name has won, or this run has ended elsewhere.
-    pub(crate) fn close_as_superseded(&mut self, env: &mut Env) {
+    fn close_as_superseded(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (run, reborn) = (local.draft.run, local.arrival.cause == Cause::Boot);
         self.close_claim(env, FinalPhase::SUPERSEDED);
@@ -551,5 +576,18 @@ impl Task {
             .as_deref()
             .filter(|desired| run.is_none_or(|run| run == desired.run))
             .map_or(RunCommand::Run, |desired| desired.command)
+    }
+
+    /// Raises the claim's epoch above that of its open offer, and of any released claim of the run, such as a former
+    /// target's. A failure at a lower epoch than such a release would not end the run (Rule 9).
+    fn outrank_offers(&mut self, env: &mut Env) {
+        let Some(local) = &mut self.local else { return };
+        let is_release = |it: &&Claim| it.run == local.draft.run && it.phase == Phase::Released;
+        let released = self.claims.iter().filter(is_release).map(|it| it.epoch);
+        let highest = released.chain(local.handover.as_ref().map(|handover| handover.epoch)).max();
+        if let Some(highest) = highest.filter(|it| *it > local.draft.epoch) {
+            local.draft.epoch = highest.next();
+            self.publish(env);
+        }
     }
 }

@@ -143,7 +143,7 @@ impl Task {
     }
 
     /// Records that a peer has a copy of the end, and lists that peer in the claim so that callers find the output.
-    pub(crate) fn record_end_holder(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
+    pub(super) fn record_end_holder(&mut self, env: &mut Env, from: &SessionId, run: RunId) {
         let is_unaware = self.uninformed_publisher(env).as_ref() == Some(from);
         let Some(end) = self.end.as_deref_mut().filter(|end| end.claim.run == run) else { return };
         if is_unaware {
@@ -189,7 +189,7 @@ impl Machine {
 impl Env {
     /// Sends a peer an end with its output, or with the last state of a failed run. A state above the size limit of
     /// outputs travels in a field of its own.
-    pub(crate) fn send_end(
+    pub(super) fn send_end(
         &mut self,
         to: &SessionId,
         end: &End,

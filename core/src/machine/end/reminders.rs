@@ -46,7 +46,7 @@ impl TombstoneRelay {
     }
 
     /// Updates a relayed tombstone if the task has slept again or ended, so that new peers learn nothing outdated.
-    pub(crate) fn update(&mut self, later: &Tombstone, now: Time) {
+    pub(super) fn update(&mut self, later: &Tombstone, now: Time) {
         if let Some(known) = self.by_name.get_mut(&later.name)
             && later.in_ledger
             && later.covers_claim(&known.tombstone.claim())
@@ -70,7 +70,7 @@ impl Task {
 
 impl Env {
     /// Keeps a tombstone for new peers if it has replaced a claim that its session may never retract.
-    pub(crate) fn relay_tombstone(&mut self, tombstone: &Tombstone, claim: &Claim) {
+    pub(super) fn relay_tombstone(&mut self, tombstone: &Tombstone, claim: &Claim) {
         let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
         if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
             return;

@@ -12,7 +12,7 @@ use crate::stored::StoredRun;
 
 impl Task {
     /// The tombstone that covers a claim, unless this node still has the end itself.
-    pub(crate) fn covering_tombstone(&self, env: &Env, claim: &Claim) -> Option<Tombstone> {
+    pub(super) fn covering_tombstone(&self, env: &Env, claim: &Claim) -> Option<Tombstone> {
         let tombstone = env.tombstone(&self.name).filter(|it| it.covers_claim(claim))?;
         let is_restored = self.end.as_deref().is_some_and(|end| end.claim.run == tombstone.run);
         (!is_restored).then_some(tombstone)

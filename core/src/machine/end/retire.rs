@@ -141,7 +141,7 @@ impl Task {
     /// Whether no other claim still needs this node's end. Gossip shows the claims of a dead session to each node that
     /// joins, and only a published end stops that node from resuming the run. So such a claim delays the retirement
     /// until its session is forgotten.
-    pub(crate) fn is_ready_to_retire(&self, env: &Env) -> bool {
+    fn is_ready_to_retire(&self, env: &Env) -> bool {
         let Some(mine) = self.claims.get(&env.config.me) else { return false };
         let is_settled = |claim: &Claim| match claim.phase {
             Phase::Superseded => true,
@@ -357,7 +357,7 @@ impl Task {
 
     /// Forgets the spec, the command and the epoch of a name that is not in use, unless they are
     /// of a later run than the tombstone's. Returns whether they were forgotten.
-    pub(crate) fn forget_if_retired(&mut self, env: &mut Env, tombstone: &Tombstone) -> bool {
+    pub(super) fn forget_if_retired(&mut self, env: &mut Env, tombstone: &Tombstone) -> bool {
         let runs = [self.spec.as_ref().map(|it| it.run), self.command.as_deref().map(|it| it.run)];
         let is_retired = runs
             .iter()
@@ -388,7 +388,7 @@ impl Env {
     }
 
     /// How long the end of a store's run waits before it is retired, so that callers get its output from memory.
-    pub(crate) fn retire_delay(&self) -> Duration {
+    fn retire_delay(&self) -> Duration {
         let is_crowded = self.known.name_count >= self.config.max_names / 2;
         if is_crowded || self.drain.is_some() {
             Duration::ZERO

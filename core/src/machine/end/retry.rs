@@ -7,8 +7,7 @@ use crate::claim::{Phase, RunCommand};
 use crate::ids::RunId;
 use crate::io::{CallError, Cause};
 use crate::machine::Env;
-use crate::machine::begin::recover::transfer_timeout;
-use crate::machine::local::{Caller, Local, Purpose};
+use crate::machine::local::{Caller, Purpose};
 use crate::machine::task::Task;
 use crate::record::NodeState;
 
@@ -117,17 +116,5 @@ impl Task {
                 self.replicate_now(env, targets, &header, &state);
             }
         }
-    }
-}
-
-impl Env {
-    /// Whether a retried run still waits for a replica to have its state, since its first step may crash this process.
-    pub(crate) fn retry_awaits_replica(&self, local: &Local) -> bool {
-        local.latest.as_deref().is_some_and(|last| {
-            let waited = self.now.at.since(local.replicas.copies.sent_at);
-            self.commit_holder_count(local) == 0
-                && local.replicas.accepting_count() > 0
-                && waited < transfer_timeout(last.len)
-        })
     }
 }

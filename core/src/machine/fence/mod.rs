@@ -11,13 +11,20 @@
 //!
 //! If all of its modes are fenced, the node publishes `Fencing`, and then `Fenced` once no task runs. Start reading at
 //! `Machine::tick_fence`. `isolation.rs` and `stall.rs` only report to the operator, in every mode.
+//!
+//! # Entry points
+//!
+//! The rest of the machine calls only these methods. `tests/entry_points.rs` checks the list.
+//!
+//! - `mod.rs`: `Task::evaluate_fenced`, `Env::is_mode_fenced`, `Machine::{tick_fence, fence_deadline, fence_session}`
+//! - `isolation.rs`: `Env::tick_isolation`
+//! - `stall.rs`: `Machine::tick_stall`
 
 pub(crate) mod isolation;
 pub(crate) mod stall;
 
 use std::collections::BTreeSet;
 
-use crate::claim::Claim;
 use crate::ids::SessionId;
 use crate::io::{Action, Notice};
 use crate::machine::activity::{Activity, StopReason};
@@ -116,23 +123,6 @@ impl Task {
         let Some(local) = &self.local else { return };
         let echoed_at = env.claim_echoed_at(local);
         self.fence_task(env, echoed_at);
-    }
-
-    /// Whether this node can keep the guarantee of the owner's mode, and so may take the task over (Rule 11).
-    pub(crate) fn supports_mode_of(&self, env: &Env, owner: &Claim) -> bool {
-        let own = || self.spec_of(owner.run).map(|spec| env.config.mode_of(&spec.kind));
-        // A node that does not run the kind would only keep the task parked, which is safe in any mode (Rule 24).
-        let runs = || {
-            let spec = self.spec_of(owner.run);
-            spec.is_some_and(|spec| env.config.record.kinds.contains_key(&spec.kind))
-        };
-        match owner.terms.mode {
-            Mode::Available | Mode::Lonely => true,
-            Mode::Quorum | Mode::External => {
-                own().is_some_and(|mode| mode == owner.terms.mode || !runs())
-            }
-            _ => false,
-        }
     }
 }
 
@@ -353,15 +343,6 @@ impl Env {
                     .to_owned(),
             ));
         }
-    }
-
-    /// In `lonely`, the time by which a live peer that announced self-fencing has stopped this claim's task, so that it
-    /// may be taken over (Rule 16). In `quorum` the voters decide instead.
-    pub(crate) fn fenced_stop_deadline(&self, claim: &Claim) -> Option<Time> {
-        let terms = &claim.terms;
-        let since = self.members.get(&claim.session)?.fenced_since?;
-        let over = since + terms.fence_after + terms.stop_grace + Timing::LAG;
-        (terms.mode == Mode::Lonely).then_some(over)
     }
 }
 

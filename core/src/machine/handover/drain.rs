@@ -14,6 +14,7 @@ use crate::io::{Action, Gone, Notice};
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::Local;
 use crate::machine::phases::FinalPhase;
+use crate::machine::run::keep::checkpoint_id;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, TICK_INTERVAL};
 use crate::members::Peer;
@@ -80,7 +81,7 @@ pub const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Drain {
     /// Whether the drain can still afford to wait: it is not hurried, and `finish_until` has not passed.
-    pub(crate) fn has_time(&self, now: Time) -> bool {
+    pub(super) fn has_time(&self, now: Time) -> bool {
         !self.is_hurried() && now < self.finish_until
     }
 
@@ -90,7 +91,7 @@ impl Drain {
             (deadline, deadline.back(stop_grace.min(self.budget / 2)));
     }
 
-    pub(crate) fn time_left(&self, now: Time) -> Duration {
+    pub(super) fn time_left(&self, now: Time) -> Duration {
         self.deadline.since(now)
     }
 
@@ -103,7 +104,7 @@ impl Drain {
     }
 
     /// Whether the drain has stopped waiting for steps, on request or because its budget is spent.
-    pub(crate) fn is_hurried(&self) -> bool {
+    pub(super) fn is_hurried(&self) -> bool {
         self.hurried_at.is_some()
     }
 }
@@ -203,6 +204,17 @@ impl Task {
             }
             _ => true,
         }
+    }
+
+    /// Whether the task's newest state is still being written to the disk, and no peer has it.
+    fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
+        let mine = local.phase().holds_name() || *local.phase() == Phase::Released;
+        let newest = self.newest_checkpoint(local);
+        env.config.durable
+            && mine
+            && newest
+                .is_some_and(|newest| self.rare.pending_writes.contains_key(&checkpoint_id(newest)))
+            && env.commit_holder_count(local) == 0
     }
 }
 
@@ -473,7 +485,7 @@ impl Env {
     }
 
     /// How long a step may take to end if no node takes its task: the drain's remaining time, at least `stop_grace`.
-    pub(crate) fn release_grace(&self) -> Duration {
+    pub(super) fn release_grace(&self) -> Duration {
         let left = self.drain.as_ref().map(|drain| drain.deadline.since(self.now.at));
         left.unwrap_or_default().max(self.config.timing.stop_grace)
     }
@@ -506,7 +518,7 @@ impl Env {
     }
 
     /// Whether a node may soon appear: the replacement of another draining node, or a lost peer that returns.
-    pub(crate) fn expects_joiners(&self) -> bool {
+    pub(super) fn expects_joiners(&self) -> bool {
         let timeout = self.config.timing.convergence();
         self.drain.as_ref().is_some_and(|drain| {
             let drains = |peer: &Peer| match peer.gone {
@@ -540,7 +552,7 @@ impl Env {
     }
 
     /// The extra time for a slow peer's answer. A drain caps it at 40% of its time limit, so it can ask another peer.
-    pub(crate) fn extra_timeout(&self, peer: &SessionId) -> Duration {
+    pub(super) fn extra_timeout(&self, peer: &SessionId) -> Duration {
         let most = self.drain.as_ref().map(|drain| drain.budget / 5 * 2);
         self.members.extra_timeout(peer).min(most.unwrap_or(Duration::MAX))
     }
@@ -593,7 +605,7 @@ impl Env {
 
     /// Whether a peer has shown that it is alive since this node began to drain. An earlier acknowledgement may come
     /// from a peer that has died since. Always true outside a drain.
-    pub(crate) fn is_confirmed_alive(&self, peer: &SessionId) -> bool {
+    pub(super) fn is_confirmed_alive(&self, peer: &SessionId) -> bool {
         self.drain.as_ref().is_none_or(|drain| {
             drain.last_ack_at.contains_key(peer)
                 || self.members.has_echoed_since(peer, drain.began_at)

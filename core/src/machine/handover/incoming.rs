@@ -58,7 +58,7 @@ impl Task {
         self.answer_offer(env, from, epoch, result);
     }
 
-    pub(crate) fn answer_offer(
+    pub(super) fn answer_offer(
         &self,
         env: &mut Env,
         to: &SessionId,

@@ -82,7 +82,7 @@ impl Env {
     }
 
     /// Announces that this node's own tasks are drained. Returns whether a draining peer may still send a final state.
-    pub(crate) fn announce_drained(&mut self) -> bool {
+    pub(super) fn announce_drained(&mut self) -> bool {
         if !std::mem::replace(&mut self.restart.own_status.is_drained, true) {
             self.restart.informed_peers.clear();
             self.tick_restart();
@@ -112,7 +112,7 @@ impl Task {
     }
 
     /// The draining replicas that lack the task's newest state.
-    pub(crate) fn lagging_replicas(&self, env: &Env, local: &Local) -> Vec<SessionId> {
+    pub(super) fn lagging_replicas(&self, env: &Env, local: &Local) -> Vec<SessionId> {
         let mut replicas = self.draining_replicas(env);
         let newest = self.newest_checkpoint(local);
         replicas.retain(|to| {

@@ -78,7 +78,7 @@ impl Local {
 
 impl Task {
     /// Returns whether the offer was deferred, because too many are in flight.
-    pub(crate) fn defer_offer(&self, env: &mut Env) -> bool {
+    pub(super) fn defer_offer(&self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let (is_idle, active) =
             (local.draft.mostly_waits || !local.runs(), Reverse(local.loop_state.progressed_at));
@@ -140,7 +140,7 @@ impl Env {
     }
 
     /// A target has answered an offer, or has acknowledged a final checkpoint.
-    pub(crate) fn note_target_answer(&mut self, target: &SessionId) {
+    pub(super) fn note_target_answer(&mut self, target: &SessionId) {
         if let Some(drain) = &mut self.drain {
             drain.pacing.answered_at.insert(target.clone(), self.now.at);
             drain.pacing.late_targets.remove(target);
@@ -149,14 +149,14 @@ impl Env {
 
     /// When the timeout starts for a request that was `sent` to a target. Each answer restarts it, because a target
     /// that answers earlier requests is only busy.
-    pub(crate) fn timeout_start(&self, target: &SessionId, sent: Time) -> Time {
+    pub(super) fn timeout_start(&self, target: &SessionId, sent: Time) -> Time {
         let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered_at.get(target));
         answered.map_or(sent, |at| sent.max(*at)) + self.extra_timeout(target)
     }
 
     /// Tells all tasks to commit, once per drain, in case the process is killed. If offers are deferred, this waits for
     /// `CONGESTION_THRESHOLD`: most tasks leave by then, and commits would only delay them.
-    pub(crate) fn commit_for_drain(&mut self) {
+    pub(super) fn commit_for_drain(&mut self) {
         let Some(drain) = &mut self.drain else { return };
         let elapsed = drain.elapsed(self.now.at);
         let is_due = (elapsed.is_zero() && drain.pacing.deferred.is_empty())

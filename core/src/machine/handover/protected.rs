@@ -35,7 +35,7 @@ pub(crate) struct Overtime {
 
 impl Local {
     /// The end of the running step's protection, if it has any.
-    pub(crate) const fn protected_until(&self) -> Option<Time> {
+    pub(super) const fn protected_until(&self) -> Option<Time> {
         let protection = &self.loop_state.protection;
         if self.runs() && !protection.is_overruled { protection.until } else { None }
     }
@@ -54,7 +54,7 @@ impl Local {
 
 impl Drain {
     /// The deadline, with the overtime that the protected steps may need. After them, the drain has its budget again.
-    pub(crate) fn last_deadline(&self) -> Time {
+    pub(super) fn last_deadline(&self) -> Time {
         let Overtime { steps, latest, has_begun } = &self.overtime;
         match *has_begun || steps.is_empty() || self.is_hurried() {
             true => self.deadline,

@@ -140,7 +140,7 @@ impl Task {
 
     /// Before a drain releases the task: lists in the claim only the replicas that have the last state, so that a
     /// replica that drains next does not count on older copies. Without any, marks the task as unsaved.
-    pub(crate) fn record_last_holders(&mut self, env: &mut Env) {
+    pub(super) fn record_last_holders(&mut self, env: &mut Env) {
         let Some(local) = self.local.as_deref().filter(|_| env.drain.is_some()) else { return };
         let Some(position) = self.newest_checkpoint(local).map(|header| header.position) else {
             return;

@@ -45,7 +45,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(400);
 impl Drain {
     /// Restarts the wait for the owners. Called while handovers queue, a node is overloaded, or the owners are
     /// replacing this node's copies: sending copies from here too would add to the load.
-    pub(crate) fn postpone_copy_replacement(&mut self, now: Time) {
+    pub(super) fn postpone_copy_replacement(&mut self, now: Time) {
         if self.copy_replacement.pass_began_at.is_none() && self.has_time(now) {
             self.copy_replacement.waiting_since = Some(now);
         }
@@ -69,7 +69,7 @@ impl Task {
     }
 
     /// Whether too few other nodes would keep a copy without this one.
-    pub(crate) fn is_copy_needed(&self, env: &Env) -> bool {
+    pub(super) fn is_copy_needed(&self, env: &Env) -> bool {
         let Some(owner) = self.current_claim(env).filter(|_| self.has_copies()) else {
             return false;
         };
@@ -155,7 +155,7 @@ impl Task {
 
     /// Claims an ownerless task during a drain, without running it. The drain then passes its state on and releases it,
     /// like any other task of this node.
-    pub(crate) fn claim_for_drain(&mut self, env: &mut Env) {
+    pub(super) fn claim_for_drain(&mut self, env: &mut Env) {
         let owner = self.claims.owner();
         let Some(spec) = owner.and_then(|owner| self.spec_of(owner.run)).cloned() else { return };
         let local = self.local.as_deref();
@@ -165,7 +165,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn claim_if_released(&mut self, env: &mut Env) {
+    pub(super) fn claim_if_released(&mut self, env: &mut Env) {
         if self.current_claim(env).is_some_and(|owner| owner.phase == Phase::Released) {
             self.claim_for_drain(env);
         }
@@ -282,7 +282,7 @@ impl Task {
 impl Machine {
     /// The ownerless tasks that would be forgotten with this node, because no peer stays. Leaves out the tasks that
     /// their last owner has reported as lost, and those that another live replica is responsible for.
-    pub(crate) fn orphaned_tasks(&self) -> Vec<Name> {
+    pub(super) fn orphaned_tasks(&self) -> Vec<Name> {
         if self.env.possible_replica_count() > 0 {
             return Vec::new();
         }

@@ -28,7 +28,7 @@ use crate::planted::{Bug, planted};
 
 /// `Transferred` is resent at this interval. An offer that is unanswered for twice as long goes to the next node, or is
 /// repeated if there is none.
-pub(crate) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Task {
     /// Offers the task to the best node that has not been tried. Returns false if no offer was made.
@@ -110,19 +110,6 @@ impl Task {
             && self.candidates(env, &local.spec, version, &handover.tried_peers).is_empty()
     }
 
-    /// Raises the claim's epoch above that of its open offer, and of any released claim of the run, such as a former
-    /// target's. A failure at a lower epoch than such a release would not end the run (Rule 9).
-    pub(crate) fn outrank_offers(&mut self, env: &mut Env) {
-        let Some(local) = &mut self.local else { return };
-        let is_release = |it: &&Claim| it.run == local.draft.run && it.phase == Phase::Released;
-        let released = self.claims.iter().filter(is_release).map(|it| it.epoch);
-        let highest = released.chain(local.handover.as_ref().map(|handover| handover.epoch)).max();
-        if let Some(highest) = highest.filter(|it| *it > local.draft.epoch) {
-            local.draft.epoch = highest.next();
-            self.publish(env);
-        }
-    }
-
     pub(crate) fn withdraw_offer(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         let decided = matches!(local.activity, Activity::Transferring { .. });
@@ -191,7 +178,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn try_next_target(&mut self, env: &mut Env) {
+    fn try_next_target(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         match &local.activity {
             Activity::SendingCheckpoint { phase, .. } => {
@@ -239,7 +226,7 @@ impl Task {
 
     /// Whether the drain should wait for a target that is joining, has yet to pass its readiness check, or is expected
     /// soon, as when all nodes are replaced at once. If so, sets an alarm to check again.
-    pub(crate) fn expects_target(&mut self, env: &mut Env) -> bool {
+    pub(super) fn expects_target(&mut self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let version = local.state_version();
         let joins = |(session, peer): (&SessionId, &Peer)| {
@@ -520,7 +507,7 @@ impl Task {
     }
 
     /// Writes `Released`: the task has stopped, and any node may take it at once.
-    pub(crate) fn release(&mut self, env: &mut Env) {
+    pub(super) fn release(&mut self, env: &mut Env) {
         self.withdraw_offer(env);
         if env.drain.is_some()
             && let Some(local) = &mut self.local

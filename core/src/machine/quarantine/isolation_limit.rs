@@ -54,7 +54,7 @@ impl Env {
             && self.lost_nodes().len() > 1
     }
 
-    pub(super) fn states_survive_crash(&self) -> bool {
+    fn states_survive_crash(&self) -> bool {
         self.config.durable || self.config.mode == Mode::External
     }
 }

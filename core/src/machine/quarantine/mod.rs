@@ -5,8 +5,19 @@
 //! a limited time (`isolation_limit.rs`). If the process crashes then, the task is quarantined, and the other suspects
 //! resume (`clear_suspects.rs`). `deaths.rs` has these states (`CrashStatus`) and a claim's crash record (`Deaths`).
 //!
-//! Start at `Task::isolate_if_needed`. The rule's state is private to this folder: other rules use the methods below,
-//! count crashes through `blame.rs`, and report waits to `waits.rs`.
+//! Start at `Task::isolate_if_needed`. The rule's state is private to this folder.
+//!
+//! # Entry points
+//!
+//! The rest of the machine calls only these methods. `tests/entry_points.rs` checks the list.
+//!
+//! - `mod.rs`: `Task::{isolate_if_needed, quarantine_by_store, on_row_granted, evaluate_quarantine, queue_if_suspect,
+//!   dequeue_suspect, needs_node_for_retry}`, `Machine::{tick_quarantine, start_suspect_if_due}`
+//! - `blame.rs`: `Task::{deaths_for_claim, deaths_after_claim, crash_report, deaths_on_disk, last_retried_epoch,
+//!   load_deaths, has_witnessed_step, on_run_record_stored}`, `Env::{crashed_retry_task, deaths_to_store,
+//!   min_survival_time, would_count_crash}`
+//! - `isolated_retries.rs`: `Task::{observe_peer_step, is_suspect, why_quarantined}`
+//! - `waits.rs`: `Task::{on_wait_changed, wake}`
 
 mod blame;
 mod clear_suspects;

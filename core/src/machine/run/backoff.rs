@@ -64,7 +64,7 @@ impl Task {
 
 impl FailedAttempts {
     /// Whether the failing step is known to have succeeded once `seq` steps are done.
-    pub(crate) fn is_resolved_by(&self, seq: u64) -> bool {
+    pub(super) fn is_resolved_by(&self, seq: u64) -> bool {
         self.delay.as_ref().is_some_and(|backoff| backoff.seq < seq)
     }
 }

@@ -73,7 +73,7 @@ impl SendQueue {
 
 impl Backpressure {
     /// Returns true if the checkpoint may be sent now. Otherwise queues it.
-    pub(crate) fn admit_or_queue(
+    pub(super) fn admit_or_queue(
         &mut self,
         now: Time,
         to: &SessionId,
@@ -119,11 +119,11 @@ impl Backpressure {
         sent.any(|sent| sent.position == header.position && sent.name == header.name)
     }
 
-    pub(crate) fn bytes_in_flight(&self, to: &SessionId) -> u64 {
+    pub(super) fn bytes_in_flight(&self, to: &SessionId) -> u64 {
         self.0.get(to).into_iter().flatten().map(|queue| queue.in_flight_bytes).sum()
     }
 
-    pub(crate) fn has_backlog(&self, to: &SessionId) -> bool {
+    pub(super) fn has_backlog(&self, to: &SessionId) -> bool {
         self.0.get(to).into_iter().flatten().any(|queue| !queue.unsent.is_empty())
     }
 

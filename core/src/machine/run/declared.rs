@@ -1,12 +1,10 @@
 //! A declared task runs only on a build that declares it (Rule 49). On any other build it is parked, until a node that
 //! declares it takes it, or until `resume` makes it an ordinary task.
 
-use crate::branch::Header;
-use crate::claim::{Phase, RunCommand, Seed, Spec};
+use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, RunId};
-use crate::io::Cause;
 use crate::machine::activity::Activity;
-use crate::machine::local::{Caller, Local, Purpose};
+use crate::machine::local::Local;
 use crate::machine::phases::StoppedPhase;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
@@ -18,7 +16,7 @@ impl Env {
     }
 
     /// Whether this node or a peer that is not gone declares the task.
-    pub(crate) fn is_declared(&self, name: &Name, kind: &Kind) -> bool {
+    fn is_declared(&self, name: &Name, kind: &Kind) -> bool {
         let peers = self.members.iter().filter(|(_, peer)| peer.gone.is_none());
         let mut records = peers.filter_map(|(_, peer)| peer.record.as_ref());
         self.config.declares(name, kind) || records.any(|it| it.declared.contains(name, kind))
@@ -53,7 +51,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn is_undeclared_here(&self, env: &Env, spec: &Spec) -> bool {
+    pub(super) fn is_undeclared_here(&self, env: &Env, spec: &Spec) -> bool {
         self.needs_declaration(spec.run) && !env.declares(spec)
     }
 
@@ -78,7 +76,7 @@ impl Task {
     }
 
     /// Whether a cancel needs a loop, which puts the last state into the end for a retry. A store keeps it by itself.
-    pub(crate) fn keeps_state_at_cancel(&self, env: &Env, local: &Local) -> bool {
+    pub(super) fn keeps_state_at_cancel(&self, env: &Env, local: &Local) -> bool {
         env.declares(&local.spec)
             && !env.config.is_in_store(&local.spec.kind)
             && !matches!(local.phase(), Phase::Parked { .. })
@@ -87,7 +85,7 @@ impl Task {
     }
 
     /// Obeys a command for a task that is parked because this build does not declare it. Returns false for other tasks.
-    pub(crate) fn command_undeclared(&mut self, env: &mut Env) -> bool {
+    pub(super) fn command_undeclared(&mut self, env: &mut Env) -> bool {
         let is_parked = |local: &&Local| local.is_parked() && local.handover.is_none();
         let Some(local) = self.local.as_deref().filter(is_parked) else { return false };
         if !self.is_kept_undeclared(env) {
@@ -103,44 +101,6 @@ impl Task {
             self.edit_local(|local| local.arrival.ends_declaration = true);
         }
         true
-    }
-
-    /// Claims a new run on this node, with the last state of the name's cancelled run.
-    pub(crate) fn claim_with_seed(
-        &mut self,
-        env: &mut Env,
-        spec: Spec,
-        Seed { header, state }: Seed,
-        callers: Vec<Caller>,
-    ) {
-        let purpose = match self.may_take(env, &spec, Some(header.state_version)) {
-            true => Purpose::Run,
-            false => Purpose::Custody,
-        };
-        self.claims.raise_epoch(header.position.epoch);
-        self.claim(env, spec.clone(), Cause::Start, purpose);
-        let header = Header {
-            run: spec.run,
-            writer: env.config.me.clone(),
-            lineage: Vec::new(),
-            start: None,
-            wait: None,
-            ended_wait: None,
-            signals: None,
-            children: None,
-            more_handled: None,
-            ..header
-        };
-        let targets = self.replica_targets(env);
-        self.edit_local(|local| {
-            local.callers.extend(callers);
-            (local.draft.is_declared, local.draft.checkpointed) = (true, true);
-            (local.prior.checkpointed, local.latest) = (true, Some(header.clone().into()));
-        });
-        self.publish(env);
-        self.keep_checkpoint(env, &spec, header.clone(), state.clone(), None);
-        self.replicate_now(env, targets, &header, &state);
-        self.ask_callers(env);
     }
 }
 

@@ -43,7 +43,7 @@ impl Task {
         )
     }
 
-    pub(crate) fn forwarded_checkpoints_mut(
+    pub(super) fn forwarded_checkpoints_mut(
         &mut self,
     ) -> impl Iterator<Item = &mut ForwardedCheckpoint> {
         let rare = &mut *self.rare;
@@ -65,7 +65,7 @@ impl Task {
         self.deliver_to(env, header, state, |_| true);
     }
 
-    pub(crate) fn deliver_to(
+    pub(super) fn deliver_to(
         &mut self,
         env: &mut Env,
         header: &Header,

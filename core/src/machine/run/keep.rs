@@ -16,7 +16,7 @@ use crate::machine::activity::{Activity, StopReason};
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 
-pub(crate) const MAX_RUNS_PER_NAME: usize = 4;
+const MAX_RUNS_PER_NAME: usize = 4;
 
 impl Task {
     /// Handles a peer's checkpoint. `in_step` is the time since the task committed it. Without that, a commit that is

@@ -98,7 +98,7 @@ impl Task {
     }
 
     /// Starts a paused or parked task here. If this node cannot take it, parks it for a node that can.
-    pub(crate) fn unpark(&mut self, env: &mut Env) {
+    pub(super) fn unpark(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::deliver::ForwardedCheckpoint;
-use super::keep::checkpoint_id;
 use super::unacknowledged::AckWait;
 use crate::branch::{Ancestor, Header, Position, Wait, higher_floor};
 use crate::claim::{Claim, Phase};
@@ -253,7 +252,7 @@ impl Task {
     }
 
     /// Lets a commit that the task waits for succeed with only the local copy, if all replicas have refused it.
-    pub(crate) fn accept_local_copy_if_refused(&mut self, env: &mut Env) {
+    pub(super) fn accept_local_copy_if_refused(&mut self, env: &mut Env) {
         let targets = self.replica_targets(env);
         let Some(local) = &self.local else { return };
         let Some(latest) = &local.latest else { return };
@@ -271,17 +270,6 @@ impl Task {
         };
         let recorded = || !local.draft.checkpointed && self.branches.contains_key(&local.draft.run);
         self.newest_checkpoint(local).map_or_else(recorded, |newest| self.is_stored(newest))
-    }
-
-    /// Whether the task's newest state is still being written to the disk, and no peer has it.
-    pub(crate) fn is_being_stored(&self, env: &Env, local: &Local) -> bool {
-        let mine = local.phase().holds_name() || *local.phase() == Phase::Released;
-        let newest = self.newest_checkpoint(local);
-        env.config.durable
-            && mine
-            && newest
-                .is_some_and(|newest| self.rare.pending_writes.contains_key(&checkpoint_id(newest)))
-            && env.commit_holder_count(local) == 0
     }
 
     /// The task's last commit on this node, or else the best checkpoint that this node has.
@@ -581,7 +569,7 @@ impl Task {
     }
 
     /// Reports the newest commit as saved once it is on disk, if there is no replica to wait for.
-    pub(crate) fn on_stored_without_replicas(&mut self, env: &mut Env, header: &Header) {
+    pub(super) fn on_stored_without_replicas(&mut self, env: &mut Env, header: &Header) {
         let Some(local) = &mut self.local else { return };
         if local.latest.as_deref() == Some(header)
             && local.replicas.copies.to.is_empty()

@@ -46,7 +46,7 @@ pub struct Unacknowledged {
 
 impl Task {
     /// Begins or ends the wait for an acknowledgement. Call whenever the newest commit or its holders change.
-    pub(crate) fn track_ack_wait(&mut self, env: &mut Env) {
+    pub(super) fn track_ack_wait(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         if !env.awaits_ack(local) {
             local.replicas.ack_wait = None;

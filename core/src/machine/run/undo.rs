@@ -60,7 +60,7 @@ impl Task {
     }
 
     /// Ends a cancelled run that has just become this node's, unless it may have undos. Returns whether it ended.
-    pub(crate) fn cancel_on_arrival(&mut self, env: &mut Env) -> bool {
+    pub(super) fn cancel_on_arrival(&mut self, env: &mut Env) -> bool {
         if self.cancels_without_undo(env, |_| false) {
             self.end(env, Phase::Cancelled, None, String::new());
             return true;

@@ -82,7 +82,7 @@ impl Task {
 
     /// Restarts a run that is parked for unreadable args once no untried build is left. The run then fails, and so
     /// stops counting against its concurrency limit.
-    pub(crate) fn evaluate_unreadable_args(&mut self, env: &mut Env) {
+    pub(super) fn evaluate_unreadable_args(&mut self, env: &mut Env) {
         let waits =
             |local: &&Local| local.draft.unreadable_by.as_ref().is_some_and(|it| it.only_args);
         let Some(local) = self.local.as_deref().filter(waits) else { return };

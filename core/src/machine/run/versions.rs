@@ -131,7 +131,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn is_extra_checkpoint(&self, header: &Header) -> bool {
+    pub(super) fn is_extra_checkpoint(&self, header: &Header) -> bool {
         self.extra_checkpoints().contains(header)
     }
 }
@@ -203,7 +203,7 @@ impl Env {
     }
 
     /// Whether this node or any live peer reads this version of a kind's state, even if it takes no tasks right now.
-    pub(crate) fn has_reader(&self, kind: &Kind, version: u32) -> bool {
+    pub(super) fn has_reader(&self, kind: &Kind, version: u32) -> bool {
         let reads = |kinds: &BTreeMap<Kind, Versions>| {
             kinds.get(kind).is_some_and(|versions| versions.reads(version))
         };

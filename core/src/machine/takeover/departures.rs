@@ -37,7 +37,7 @@ impl Machine {
 
 impl Env {
     /// Tells a newly linked peer which sessions have left, were superseded, have died or are forgotten (Rule 24).
-    pub(crate) fn send_departures(&mut self, to: &SessionId) {
+    pub(super) fn send_departures(&mut self, to: &SessionId) {
         let mut gone: Vec<(Time, SessionId, Gone)> = Vec::new();
         for (session, peer) in self.members.iter() {
             if let Some((why, at)) = peer.gone.filter(|(why, _)| is_told_to_peers(*why)) {
@@ -70,7 +70,7 @@ impl Env {
     }
 
     /// The message that tells a peer how `session` has ended, if this node knows.
-    pub(crate) fn departure_report(&self, session: &SessionId) -> Option<Message> {
+    pub(super) fn departure_report(&self, session: &SessionId) -> Option<Message> {
         if self.is_forgotten(session) {
             return Some(Message::Forgotten { sessions: vec![session.clone()] });
         }

@@ -274,7 +274,7 @@ impl Task {
         self.local.is_some() || self.end.is_some() || !self.rare.askers.is_empty()
     }
 
-    pub(crate) fn on_peer_gone(&mut self, env: &mut Env, session: &SessionId) {
+    pub(super) fn on_peer_gone(&mut self, env: &mut Env, session: &SessionId) {
         self.ask_all_peers(env);
         let mut is_awaited = self.rare.askers.remove(session);
         if self
@@ -331,11 +331,7 @@ impl Env {
     }
 
     /// Backdates `record` to when its node first had that revision, so that a mere restart is not a newer build.
-    pub(crate) fn backdate_revision(
-        &mut self,
-        of: &SessionId,
-        mut record: NodeRecord,
-    ) -> NodeRecord {
+    fn backdate_revision(&mut self, of: &SessionId, mut record: NodeRecord) -> NodeRecord {
         // Compare only with the node's latest session, so that a rollback to an earlier revision counts as new.
         let before = self
             .members
@@ -362,7 +358,7 @@ impl Env {
     }
 
     /// Reports once that a peer is up. A gone session is not reported, because its datagrams may be late or replayed.
-    pub(crate) fn report_peer_up(&mut self, session: &SessionId) {
+    pub(super) fn report_peer_up(&mut self, session: &SessionId) {
         if let Some(peer) = self.members.entry(session, self.now.at)
             && peer.gone.is_none()
             && !std::mem::replace(&mut peer.is_announced, true)

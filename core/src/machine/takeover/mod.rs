@@ -22,13 +22,25 @@
 //! stops them if it reaches no peer, but a long step can overlap the taker's. Otherwise two copies can run until the
 //! nodes reconnect (`conflict/`).
 //!
-//! Start reading at `Task::evaluate_takeover`. `departures.rs` tells new peers which sessions are gone, `reason.rs`
-//! reports why a task moved, `relayed_headers.rs` asks peers about unreachable sessions, and `window.rs` paces claims.
+//! Start reading at `Task::evaluate_takeover`. `departures.rs` tells new peers which sessions are gone,
+//! `relayed_headers.rs` asks peers about unreachable sessions, and `window.rs` paces claims.
+//!
+//! # Entry points
+//!
+//! The rest of the machine calls only these methods. `tests/entry_points.rs` checks the list.
+//!
+//! - `mod.rs`: `Task::{evaluate_takeover, vacant_claim, takeover_mode, track_release_time, has_peer_as_first_taker}`,
+//!   `Env::{has_died, record_of, is_forgotten, mark_forgotten}`, `Machine::{drop_session, forget_gone_sessions}`
+//! - `departures.rs`: `Machine::{on_reported_gone, on_reported_forgotten}`
+//! - `evidence.rs`: `Env::is_older_revision`, `Machine::{on_datagram, on_releases, on_peer_record, on_claims,
+//!   on_claim_overruled, on_claim_requested, on_link_up, on_link_down, probe_refusing, dial_newcomers, declare_gone,
+//!   on_gone, on_peer_back}`
+//! - `relayed_headers.rs`: `Env::{tick_header_requests, is_linked}`, `Machine::{on_header_request, on_relayed_headers}`
+//! - `window.rs`: `Task::count_open_claim`
 
-pub(crate) mod departures;
+mod departures;
 pub(crate) mod evidence;
-pub(crate) mod reason;
-pub(crate) mod relayed_headers;
+mod relayed_headers;
 pub(crate) mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +56,7 @@ use crate::mode::Mode;
 use crate::placement;
 use crate::record::{CheckState, NodeRecord, NodeState};
 use crate::time::Time;
+use crate::timing::Timing;
 
 /// The dead sessions that were removed from `Members`. This node ignores their claims (Rule 24).
 #[derive(Clone, Debug)]
@@ -344,6 +357,23 @@ impl Task {
                     && (other.replaces(dead) || other.ends_run_of(dead))
             })
     }
+
+    /// Whether this node can keep the guarantee of the owner's mode, and so may take the task over (Rule 11).
+    fn supports_mode_of(&self, env: &Env, owner: &Claim) -> bool {
+        let own = || self.spec_of(owner.run).map(|spec| env.config.mode_of(&spec.kind));
+        // A node that does not run the kind would only keep the task parked, which is safe in any mode (Rule 24).
+        let runs = || {
+            let spec = self.spec_of(owner.run);
+            spec.is_some_and(|spec| env.config.record.kinds.contains_key(&spec.kind))
+        };
+        match owner.terms.mode {
+            Mode::Available | Mode::Lonely => true,
+            Mode::Quorum | Mode::External => {
+                own().is_some_and(|mode| mode == owner.terms.mode || !runs())
+            }
+            _ => false,
+        }
+    }
 }
 
 impl Env {
@@ -371,6 +401,15 @@ impl Env {
         self.evidence.refused_ports.remove(session);
         self.members.forget(session);
         self.mark_claims_dirty(session);
+    }
+
+    /// In `lonely`, the time by which a live peer that announced self-fencing has stopped this claim's task, so that it
+    /// may be taken over (Rule 16). In `quorum` the voters decide instead.
+    fn fenced_stop_deadline(&self, claim: &Claim) -> Option<Time> {
+        let terms = &claim.terms;
+        let since = self.members.get(&claim.session)?.fenced_since?;
+        let over = since + terms.fence_after + terms.stop_grace + Timing::LAG;
+        (terms.mode == Mode::Lonely).then_some(over)
     }
 }
 

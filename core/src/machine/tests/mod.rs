@@ -7,6 +7,7 @@
 mod balancing;
 mod churn;
 mod concurrent_starts;
+mod entry_points;
 mod explorer;
 mod frozen_owner;
 mod full_stop;

@@ -9,7 +9,7 @@ use crate::record::NodeState;
 
 impl Task {
     /// Returns `None` if nothing is known beyond the start's [`Cause`].
-    pub(crate) fn start_reason(&self, env: &Env, local: &Local) -> Option<StartReason> {
+    pub(super) fn start_reason(&self, env: &Env, local: &Local) -> Option<StartReason> {
         if local.arrival.resumed.is_some() {
             return Some(StartReason::Resumed);
         }
