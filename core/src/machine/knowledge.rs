@@ -47,7 +47,7 @@ impl Task {
         }
         self.observe_peer_step(env, &claim);
         if env.known.claims.merge(&mut self.claims, claim) {
-            env.agenda.dirty.insert(name);
+            env.scheduler.dirty.insert(name);
         }
     }
 
@@ -75,14 +75,14 @@ impl Task {
     /// Removes a session's claim and the data that depends on it, such as the spec of a run that has withdrawn.
     pub(crate) fn drop_claim(&mut self, env: &mut Env, session: &SessionId) {
         let Some(dropped) = env.known.claims.remove(&mut self.claims, session) else { return };
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
         self.expect_tombstone(env, &dropped);
         // Only an end record's publisher knows its true age, so drop the copy here when the expired claim is removed.
         let is_expired = dropped.output_expired && self.claims.is_empty();
-        // Likewise drop an end that is in the ledger, in case its tombstone was lost. Otherwise this node would refuse
+        // Likewise drop an end that is in the store, in case its tombstone was lost. Otherwise this node would refuse
         // every takeover of a released claim, and its peers would ask forever.
         let is_retired = dropped.phase.is_terminal()
-            && self.is_in_ledger(env)
+            && self.is_in_store(env)
             && self.active_local().is_none()
             && !self.claims.iter().any(|claim| claim.phase.is_terminal());
         if (is_expired || is_retired)
@@ -94,7 +94,7 @@ impl Task {
         }
         // Drop leftover checkpoints: a replica that missed the run's tombstone sees only that the claim is retracted.
         if self.claims.is_empty()
-            && self.is_in_ledger(env)
+            && self.is_in_store(env)
             && self.found_on_disk.is_none()
             && self.end.is_none()
             && self.branches.remove(&dropped.run).is_some()
@@ -128,7 +128,7 @@ impl Task {
             None => self.counts_as_name() || env.has_name_capacity(env.known.record_count),
         };
         if newer {
-            env.agenda.dirty.insert(spec.name.clone());
+            env.scheduler.dirty.insert(spec.name.clone());
             self.set_spec(spec);
         } else if self.spec.as_ref().is_some_and(|known| known.run != spec.run) {
             self.keep_other_spec(spec);

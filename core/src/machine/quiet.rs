@@ -1,4 +1,4 @@
-//! Quiet runs: a run that a busy node has fetched from the external store stays out of gossip, because its row names
+//! Quiet runs: a run that a busy node has fetched from the store stays out of gossip, because its row names
 //! the node (Rule 30).
 
 use std::time::Duration;
@@ -13,7 +13,6 @@ use super::publish::CLAIMS_PER_MESSAGE;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::claim::{Phase, Spec};
-use crate::compat::Feature;
 use crate::ids::Name;
 use crate::io::{Action, Notice};
 use crate::record::NodeState;
@@ -42,7 +41,7 @@ impl Task {
         !self.is_in_use()
             && !self.may_miss_previous_run(env, spec)
             && self.is_undisturbed(env)
-            && env.config.uses_ledger()
+            && env.config.uses_store()
             && !env.config.import.is_importing()
             && env.allows_quiet_runs()
     }
@@ -93,7 +92,7 @@ impl Task {
         }
     }
 
-    /// Ends a run that never entered gossip, leaving only a tombstone. The external store has the end record.
+    /// Ends a run that never entered gossip, leaving only a tombstone. The store has the end record.
     pub(crate) fn finish_quietly(&mut self, env: &mut Env, output: Bytes) {
         self.close_claim(env, FinalPhase::FINISHED);
         self.report_owner(env);
@@ -107,9 +106,10 @@ impl Task {
 }
 
 impl Env {
-    /// Whether runs may stay out of gossip. Watchers on a node with an older release would miss them.
+    /// Whether runs may stay out of gossip. A peer gets no tombstones until its record has arrived, so its
+    /// watchers would miss them.
     fn allows_quiet_runs(&self) -> bool {
-        self.members.all_support(Feature::QuietRuns)
+        self.members.has_all_records()
     }
 }
 

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::Liveness;
 use super::placement::{Origin, Placement, PlacementResult};
 use crate::claim::{RunCommand, Spec};
-use crate::ids::{Kind, Name, NodeId, SessionId};
+use crate::ids::{Kind, Name, SessionId};
 use crate::lease::Epoch;
 use crate::time::Time;
 
@@ -29,7 +29,7 @@ pub enum Input {
     Placed(Name, PlacementResult),
     /// The store has answered the releases of an [`Output::ReleaseUnused`] or an [`Output::ReleaseAndReport`].
     Released,
-    /// The external store has sent a notification that it may have new work.
+    /// The store has sent a notification that it may have new work.
     Notified,
     TaskStarted,
     /// The time [`Wait::until`] has come.
@@ -61,7 +61,7 @@ pub enum Output {
     ReleaseUnused(Vec<(Name, Uuid, Epoch)>),
     /// Carry out the placement's steps in the background, and reply with [`Input::Placed`].
     Place(Spec, Placement),
-    /// End the run in the external store with this error.
+    /// End the run in the store with this error.
     FailRun(Name, Uuid, String),
     /// Make these tasks read their inboxes. `None` means all tasks.
     RefreshSignals(Option<Vec<Name>>),
@@ -81,13 +81,12 @@ pub enum Output {
     ReviewPauses,
     /// Run a [`ClaimReview`](super::stale::ClaimReview) for each claim of these peers, in the background.
     ReviewClaims(BTreeSet<SessionId>),
-    /// Ask the external store whether each local task may still write its row.
+    /// Ask the store whether each local task may still write its row.
     CheckGrants,
-    /// Tell the tasks that the external store has answered the heartbeat that was sent at this boot time.
+    /// Tell the tasks that the store has answered the heartbeat that was sent at this boot time.
     AnnounceBeat {
         sent_at: Time,
         reachable: BTreeSet<String>,
-        older_node: Option<NodeId>,
     },
 }
 
@@ -145,12 +144,11 @@ pub struct KindCapacity {
     pub share: PollShare,
     /// The number of the kind's short runs that have recently ended on this node.
     pub short_ends: usize,
-    pub is_paused: bool,
     /// A worker without a link to this node has a free slot for the kind.
     pub is_shared: bool,
 }
 
-/// A request to the external store for work. The library's `store::Poll` has details on the fields.
+/// A request to the store for work. The library's `store::Poll` has details on the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Poll {
     /// Increment this session's heartbeat counter.
@@ -179,7 +177,7 @@ pub struct Poll {
 pub struct Answer {
     /// When the answer arrived, on the clock of the runtime's timers.
     pub received_at: Time,
-    /// The external store's generation, which changes with each failover.
+    /// The store's generation, which changes with each failover.
     pub generation: u64,
     /// Each session's heartbeat counter.
     pub counters: Vec<(String, u64)>,
@@ -247,13 +245,11 @@ pub struct ClusterSurvey {
     pub sessions: BTreeMap<String, Liveness>,
     /// The peers whose broken links have come back since the last survey.
     pub relinked: BTreeSet<SessionId>,
-    /// A live node whose release is too old for a store that is a `Ledger`.
-    pub older_node: Option<NodeId>,
     /// The failure timeout: how long a session must be silent to count as gone.
     pub silence_floor: Duration,
     /// A port that refuses connections counts as evidence of a death.
     pub trusts_refusals: bool,
-    /// This node has tasks that have rows in the external store.
+    /// This node has tasks that have rows in the store.
     pub has_tasks: bool,
     pub is_draining: bool,
     /// Since the last survey, a task has stopped here because it lost to another claim.

@@ -64,7 +64,7 @@ impl Boot {
     }
 
     /// How well this node knows the task names from before its start. Once up for `timeout`, it counts as knowing all.
-    pub(crate) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
+    pub(super) fn name_history(&self, now: Time, timeout: Duration) -> NameHistory {
         let is_new = self.up_since.is_none_or(|up| now.since(up) < timeout);
         match self.missing_nodes.is_empty() {
             _ if !is_new => NameHistory::Known,
@@ -148,7 +148,7 @@ impl Machine {
         let state = if boot.starts_cordoned { NodeState::Cordoned } else { NodeState::Up };
         self.set_state(state);
         let ends = self.tasks.iter().filter(|task| task.end.is_some());
-        self.env.agenda.dirty.extend(ends.map(|task| task.name.clone()));
+        self.env.scheduler.dirty.extend(ends.map(|task| task.name.clone()));
     }
 
     /// Whether this node may neither join nor found a cluster yet (Rule 44).
@@ -199,7 +199,7 @@ impl Machine {
             }
         }
         self.recheck_delayed_claims(up_since);
-        if self.env.agenda.found_on_disk.is_empty() {
+        if self.env.scheduler.found_on_disk.is_empty() {
             return;
         }
         if !std::mem::replace(&mut self.env.boot.has_sent_found, true) {
@@ -209,7 +209,7 @@ impl Machine {
         if !self.env.is_boot_wait_over() && !self.env.is_drain_out_of_time() {
             return;
         }
-        for name in self.env.agenda.found_on_disk.clone() {
+        for name in self.env.scheduler.found_on_disk.clone() {
             self.update(&name, |task, env| task.claim_found_run(env, up_since));
         }
     }
@@ -246,7 +246,7 @@ impl Machine {
 
 impl Env {
     /// Whether the nodes of the saved member list are back, or the wait for them has timed out.
-    pub(crate) fn is_boot_wait_over(&self) -> bool {
+    pub(super) fn is_boot_wait_over(&self) -> bool {
         let Some(up_since) = self.boot.up_since else { return false };
         let (now, timing) = (self.now.at, &self.config.timing);
         let are_back = self.boot.missing_nodes.is_empty();
@@ -260,7 +260,7 @@ impl Env {
     }
 
     /// Whether this node drains and is short of time, so that it hands over the runs on its disk without waiting.
-    pub(crate) fn is_drain_out_of_time(&self) -> bool {
+    pub(super) fn is_drain_out_of_time(&self) -> bool {
         self.status.state == NodeState::Draining && !self.has_time_to_drain()
     }
 }

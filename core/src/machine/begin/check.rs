@@ -58,7 +58,7 @@ impl Machine {
         self.env.boot.check
     }
 
-    /// Whether this node's readiness check allows it to fetch tasks of a kind from the external store.
+    /// Whether this node's readiness check allows it to fetch tasks of a kind from the store.
     pub fn may_fetch(&self, kind: &Kind) -> bool {
         let has_kind = |node: Candidate<'_>| node.record.kinds.contains_key(kind);
         match self.check() {
@@ -80,6 +80,6 @@ impl Machine {
         self.env.boot.check = check;
         self.env.publish_header();
         self.env.schedule_review();
-        self.env.agenda.deferred.extend(self.tasks.claimed_names().cloned());
+        self.env.scheduler.deferred.extend(self.tasks.claimed_names().cloned());
     }
 }

@@ -6,12 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::claim::{Claim, Phase};
-use crate::compat::Feature;
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::lease::Epoch;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
-use crate::members::Peer;
 use crate::time::Time;
 use crate::{limits, placement};
 
@@ -75,7 +73,7 @@ impl Task {
         if self.claims.is_empty()
             && !retracted.output_expired
             && retracted.phase != Phase::Superseded
-            && !self.is_in_ledger(env)
+            && !self.is_in_store(env)
             && env.retired.missed_ends.names.len() < env.config.max_names
         {
             let until = env.now.at + env.config.timing.silence_floor * 2;
@@ -142,10 +140,7 @@ impl Machine {
                 }
             }
         }
-        let may_answer = |peer: &Peer| {
-            peer.gone.is_none() && (peer.record.is_none() || peer.supports(Feature::LastRuns))
-        };
-        peers.retain(|peer| env.members.get(peer).is_some_and(may_answer));
+        peers.retain(|peer| env.members.get(peer).is_some_and(|it| it.gone.is_none()));
         peers
     }
 }

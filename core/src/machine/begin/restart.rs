@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::compat::Feature;
 use crate::ids::{Kind, NodeId, SessionId};
 use crate::io::{Action, CallError, Notice};
 use crate::machine::begin::late::UnmergedStates;
@@ -88,8 +87,8 @@ impl Env {
         self.restart.missing_nodes().cloned().collect()
     }
 
-    /// Whether a new run must wait for an absent node whose disk may have its name. Kinds in the external store do not.
-    pub(crate) fn delays_new_run(&self, kind: &Kind) -> bool {
+    /// Whether a new run must wait for an absent node whose disk may have its name. Kinds in the store do not.
+    pub(super) fn delays_new_run(&self, kind: &Kind) -> bool {
         self.restart.missing_nodes().next().is_some() && !self.config.is_in_store(kind)
     }
 
@@ -143,9 +142,6 @@ impl Env {
     }
 
     pub(crate) fn tick_restart(&mut self) {
-        if !self.config.record.supports(Feature::Restarts) {
-            return;
-        }
         let members = &self.members;
         self.restart.peer_statuses.retain(|peer, _| members.get(peer).is_some());
         self.restart.informed_peers.retain(|peer| members.get(peer).is_some());
@@ -208,17 +204,10 @@ impl Env {
 
     fn update_missing_nodes(&mut self) {
         let present = self.present_nodes();
-        // While a node of an older release is live, wait for none: it sends no stop record, and resumes at once.
-        let is_mixed = self.members.iter().any(|(_, peer)| {
-            peer.is_live() && peer.record.is_some() && !peer.supports(Feature::Restarts)
-        });
-        let missing = match is_mixed {
-            true => Default::default(),
-            false => (
-                restart::missing_later_nodes(&present),
-                restart::missing_companions(&present, self.config.replicas),
-            ),
-        };
+        let missing = (
+            restart::missing_later_nodes(&present),
+            restart::missing_companions(&present, self.config.replicas),
+        );
         let is_skipped = |node: &&NodeId| {
             present.values().any(|it| it.is_current && it.record.skipped.contains(node))
         };
@@ -263,10 +252,10 @@ impl Env {
         }
     }
 
-    pub(crate) fn send_restart_status(&mut self) {
-        let can_relay = |via| self.members.supports(via, Feature::Restarts);
+    fn send_restart_status(&mut self) {
+        let can_relay = |via| self.members.has_record(via);
         let due = self.members.iter().filter(|(session, peer)| {
-            peer.supports(Feature::Restarts)
+            peer.has_record()
                 && !self.restart.informed_peers.contains(session)
                 && (peer.linked || self.relay_to(session).is_some_and(can_relay))
         });
@@ -286,7 +275,7 @@ impl Task {
         env.has_stale_files() && self.was_found_without_store(env)
     }
 
-    pub(crate) fn was_found_without_store(&self, env: &Env) -> bool {
+    pub(super) fn was_found_without_store(&self, env: &Env) -> bool {
         self.unclaimed_found_run()
             .is_some_and(|it| !env.config.last_stop.kinds_in_store.contains(&it.kind))
     }
@@ -294,11 +283,11 @@ impl Task {
     /// Whether an absent node may have a later command or end, which would overrule a command given now.
     pub(crate) fn delays_commands(&self, env: &Env) -> bool {
         let is_held = self.claims.iter().any(|claim| claim.phase.holds_name());
-        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.uses_ledger())
+        self.may_be_stale(env) || (env.has_stale_files() && !is_held && !env.config.uses_store())
     }
 
     /// Reports a run that is about to resume although an awaited node has not returned.
-    pub(crate) fn report_stale_resume(&self, env: &mut Env) {
+    pub(super) fn report_stale_resume(&self, env: &mut Env) {
         if !env.restart.skipped_nodes.is_empty() && self.was_found_without_store(env) {
             let fallback = format!(
                 "continued from a checkpoint that may be older than the one on {}",

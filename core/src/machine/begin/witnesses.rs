@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::claim::Spec;
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::limits;
 use crate::machine::Env;
@@ -21,12 +20,12 @@ use crate::record::NodeState;
 const WITNESS_COUNT: usize = 3;
 
 /// If the witnesses have not answered within this time, the claimant asks all peers.
-pub(crate) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const WITNESS_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Task {
     /// The peers to ask about a new run, or `None` if all peers must be asked.
-    pub(crate) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
-        // If the name had a run, ask all peers: the unasked would still report that run, unless they read the ledger.
+    pub(super) fn witnesses(&self, env: &Env, spec: &Spec) -> Option<BTreeSet<SessionId>> {
+        // If the name had a run, ask all peers: the unasked would still report that run, unless they read the store.
         let is_new = || {
             !self.is_in_use()
                 && self.rare.askers.is_empty()
@@ -50,17 +49,17 @@ impl Task {
         let asked: Vec<&SessionId> =
             order.iter().take(WITNESS_COUNT).chain(taker).copied().collect();
         // The spec must also survive the loss of this node's zone.
-        let doubts_of = |session: &SessionId, peer: &Peer| {
-            peer.can_be_replica().then(|| env.doubts_about(session))
+        let risks_of = |session: &SessionId, peer: &Peer| {
+            peer.can_be_replica().then(|| env.risks_about(session))
         };
-        let further = self.replica_picker(env).with_spec(spec).choose(&asked, 0, doubts_of);
+        let further = self.replica_picker(env).with_spec(spec).choose(&asked, 0, risks_of);
         Some(asked.into_iter().cloned().chain(further).collect())
     }
 }
 
 impl Answer {
     /// Whether the peer has no sign of another claimant, past or present.
-    pub(crate) fn knows_no_rival(&self) -> bool {
+    pub(super) fn knows_no_rival(&self) -> bool {
         self.verdict == Verdict::Ok
             && self.askers.is_empty()
             && self.known_claims.is_empty()
@@ -102,9 +101,7 @@ impl Env {
             && self.reaches_all_peers()
             && !self.may_miss_a_disk()
             && !self.lacks_archive()
-            // Older releases expect every node to know a name as soon as it has started.
-            && self.config.record.supports(Feature::Witnesses)
-            && self.members.all_support(Feature::Witnesses)
+            && self.members.has_all_records()
             // A witness at `max_names` cannot remember claimants, so require a tenth of that limit to be free.
             && self.has_name_capacity(self.known.record_count + self.config.max_names / 10)
     }

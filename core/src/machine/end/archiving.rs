@@ -11,7 +11,6 @@ use crate::archive::{
 };
 use crate::aside;
 use crate::claim::Phase;
-use crate::compat::Feature;
 use crate::family::{self, Parent};
 use crate::ids::{Kind, Name, RunId, SessionId};
 use crate::io::{Action, Notice};
@@ -22,7 +21,7 @@ use crate::message::Message;
 use crate::record::NodeRecord;
 use crate::time::Time;
 
-/// The memory for tombstones of runs that a ledger records: about 30,000 of them. Late gossip of a run is recognised
+/// The memory for tombstones of runs that a store records: about 30,000 of them. Late gossip of a run is recognised
 /// for as long as its tombstone lasts.
 const CACHE_BYTES: usize = 4 << 20;
 /// The buckets swept in one tick, so that a pass over all of them takes under a minute.
@@ -112,7 +111,7 @@ impl Env {
         }
         other.remove(&tombstone.name);
         to.set_time(self.now.at);
-        // Releases up to 0.4.0 drop the mark.
+        // A tombstone that was stored before 0.5.0 lacks the mark.
         let is_actor = !tombstone.is_expired() && self.config.actor_kinds.contains(&tombstone.kind);
         match is_actor && !tombstone.is_closed_actor && !tombstone.in_ledger {
             true => to.insert(&Tombstone { is_closed_actor: true, ..tombstone.clone() }),
@@ -127,7 +126,7 @@ impl Env {
     }
 
     /// Writes the archives' changes to the disk, if there is one, and reports the removed names.
-    pub(crate) fn store_archive(&mut self) {
+    pub(super) fn store_archive(&mut self) {
         let (mut changes, cached) = {
             let mut archives = self.retired.archives.write();
             (archives.replicated.take_changes(), archives.cached.take_changes())
@@ -176,10 +175,8 @@ impl Env {
         (self.retired.batch_due_at, self.retired.batch_sent_at) = (None, self.now.at);
         let aged = |(at, tombstone)| Tombstone { age: self.now.at.since(at), ..tombstone };
         let message = Message::Retired { tombstones: unsent.into_iter().map(aged).collect() };
-        let peers = self
-            .members
-            .iter()
-            .filter(|(_, peer)| peer.gone.is_none() && peer.supports(Feature::Retirement));
+        let peers =
+            self.members.iter().filter(|(_, peer)| peer.gone.is_none() && peer.has_record());
         let peers: Vec<SessionId> = peers.map(|(session, _)| session.clone()).collect();
         self.send_all(&peers, &message);
     }

@@ -20,7 +20,7 @@ use crate::machine::task::Task;
 use crate::record::{NodeRecord, NodeState};
 
 impl Env {
-    pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
+    pub(super) fn retention_of(&self, kind: &Kind) -> Duration {
         self.own_retention_of(kind).unwrap_or(self.config.timing.retention)
     }
 
@@ -43,13 +43,13 @@ impl Env {
 impl Task {
     /// How long a run's output is kept. It does not expire while the parent lives (Rule 29), undos remain (Rule 39), a
     /// node declares the task (Rule 49), or its failure needs an operator.
-    pub(crate) fn retention(&self, env: &Env) -> Duration {
+    pub(super) fn retention(&self, env: &Env) -> Duration {
         if self.end.as_deref().is_some_and(|end| end.claim.is_deletion()) {
             return Duration::ZERO;
         }
         if env.has_living_parent(&self.name)
             || self.has_declared_end(env)
-            || (self.is_failed_with_undos() && !self.is_in_ledger(env))
+            || (self.is_failed_with_undos() && !self.is_in_store(env))
         {
             return NodeRecord::MAX_RETENTION;
         }
@@ -188,7 +188,7 @@ impl Task {
 
     pub(crate) fn drop_end(&mut self, env: &mut Env) {
         self.end = None;
-        env.agenda.end_copies_due.remove(&self.name);
+        env.scheduler.end_copies_due.remove(&self.name);
     }
 
     pub(crate) fn discard_run(&mut self, env: &mut Env, run: RunId) {
@@ -234,7 +234,7 @@ impl Task {
         let failed = others.filter(|claim| claim.phase == Phase::Failed && below(claim));
         for session in failed.map(|claim| claim.session.clone()).collect::<Vec<_>>() {
             self.claims.revoke_failure(&session);
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
     }
 
@@ -281,7 +281,7 @@ impl Task {
 
     /// Forgets the checkpoints of an ended run and of the runs before it. In the checkpoint store, the end itself
     /// replaces those of its own run.
-    pub(crate) fn forget_runs_up_to(&mut self, env: &mut Env, ended: RunId) {
+    pub(super) fn forget_runs_up_to(&mut self, env: &mut Env, ended: RunId) {
         let older: Vec<RunId> = self.branches.keys().copied().filter(|run| *run < ended).collect();
         self.branches.retain(|run, _| *run > ended);
         older.into_iter().for_each(|run| self.discard_run(env, run));
@@ -495,13 +495,13 @@ impl Task {
             return;
         }
         let timing = &env.config.timing;
-        let is_remembered = tombstone.is_some() || self.is_in_ledger(env) && env.may_retire();
+        let is_remembered = tombstone.is_some() || self.is_in_store(env) && env.may_retire();
         let keep_for =
             if is_remembered { timing.silence_floor } else { timing.tombstone_retention };
         let due = *self.rare.unused_since.get_or_insert(env.now.at) + keep_for;
         if env.now.at < due {
             // Check again soon: once this node may retire runs, as after joining, the shorter `keep_for` applies.
-            let again = self.is_in_ledger(env).then(|| env.now.at + timing.silence_floor);
+            let again = self.is_in_store(env).then(|| env.now.at + timing.silence_floor);
             return env.set_alarm(&self.name, again.map_or(due, |again| again.min(due)));
         }
         self.forget(env);

@@ -1,4 +1,4 @@
-//! How long a failed run is kept without a ledger (Rule 12): until it is retried, replaced or dismissed, and then for
+//! How long a failed run is kept without a store (Rule 12): until it is retried, replaced or dismissed, and then for
 //! the retention. A kind with a retention of its own keeps its failures only for that time.
 //!
 //! A dismissal does not name its failure (`archive/dismissal.rs`), so the failure looks for it: a whole end whenever
@@ -63,7 +63,7 @@ impl End {
 
 impl Env {
     /// Whether the kind's failures stay until they are resolved. An actor's retention is only about closed actors.
-    pub(crate) fn keeps_failures_of(&self, kind: &Kind) -> bool {
+    pub(super) fn keeps_failures_of(&self, kind: &Kind) -> bool {
         self.own_retention_of(kind).is_none() || self.config.actor_kinds.contains(kind)
     }
 
@@ -123,9 +123,7 @@ impl Task {
         let end = self.end.as_deref().filter(|end| end.claim.phase == Phase::Failed)?;
         let kind = &self.spec_of(end.claim.run).or(self.spec.as_ref())?.kind;
         let replaces = |claim: &Claim| claim.is_established() && claim.run > end.claim.run;
-        if !env.keeps_failures_of(kind)
-            || self.is_in_ledger(env)
-            || self.claims.iter().any(replaces)
+        if !env.keeps_failures_of(kind) || self.is_in_store(env) || self.claims.iter().any(replaces)
         {
             return None;
         }
@@ -142,7 +140,7 @@ impl Machine {
         if let Some(revised) = self.env.revised_failure(tombstone, has_continued) {
             self.env.retired.archives.write().replicated.revise(&revised);
             if self.env.has_children(&revised.name) {
-                self.env.agenda.dirty.insert(revised.name);
+                self.env.scheduler.dirty.insert(revised.name);
             }
         }
     }
@@ -163,7 +161,7 @@ impl Machine {
         let Some((is_open, name)) = ranked.min_by_key(|(is_open, _)| *is_open) else { return };
         let name = name.clone();
         self.update(&name, |task, _| task.rare.retiring = Some(RetireStage::Evicted));
-        self.env.agenda.dirty.insert(name.clone());
+        self.env.scheduler.dirty.insert(name.clone());
         if is_open {
             self.env.note_evicted_failures(1, name);
         }

@@ -1,7 +1,7 @@
-//! Relays tombstones to new peers, for tasks that the external store's ledger records (Rule 30).
+//! Relays tombstones to new peers, for tasks that the store records (Rule 30).
 //!
 //! Gossip shows the claims of a departed node to each node that joins, for `dead_node_grace`. If such a task has since
-//! gone to sleep in the external store, the new node would wait for the task, or take it over. So every node that drops
+//! gone to sleep in the store, the new node would wait for the task, or take it over. So every node that drops
 //! such a claim keeps the tombstone that long, and sends it over each new link.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,6 @@ use std::ops::Bound;
 
 use crate::archive::Tombstone;
 use crate::claim::{Claim, Phase};
-use crate::compat::Feature;
 use crate::ids::{Name, SessionId};
 use crate::limits;
 use crate::machine::task::Task;
@@ -47,7 +46,7 @@ impl TombstoneRelay {
     }
 
     /// Updates a relayed tombstone if the task has slept again or ended, so that new peers learn nothing outdated.
-    pub(crate) fn update(&mut self, later: &Tombstone, now: Time) {
+    pub(super) fn update(&mut self, later: &Tombstone, now: Time) {
         if let Some(known) = self.by_name.get_mut(&later.name)
             && later.in_ledger
             && later.covers_claim(&known.tombstone.claim())
@@ -61,7 +60,7 @@ impl Task {
     /// Until when a new node leaves a departed node's claim alone, because a tombstone may be on its way.
     pub(crate) fn tombstone_wait_until(&self, env: &Env, claim: &Claim) -> Option<Time> {
         let was_met = env.members.get(&claim.session).is_some_and(Peer::was_met);
-        let may_sleep = self.is_in_ledger(env) && env.is_void(claim) && !was_met;
+        let may_sleep = self.is_in_store(env) && env.is_void(claim) && !was_met;
         env.boot
             .up_since()
             .filter(|_| may_sleep)
@@ -71,7 +70,7 @@ impl Task {
 
 impl Env {
     /// Keeps a tombstone for new peers if it has replaced a claim that its session may never retract.
-    pub(crate) fn relay_tombstone(&mut self, tombstone: &Tombstone, claim: &Claim) {
+    pub(super) fn relay_tombstone(&mut self, tombstone: &Tombstone, claim: &Claim) {
         let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
         if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
             return;
@@ -102,12 +101,10 @@ impl Env {
         for (to, mut cursor) in std::mem::take(&mut reminders.cursors) {
             let peer = self.members.get(&to).filter(|peer| peer.linked && peer.gone.is_none());
             let is_unfinished = match peer {
-                // Wait for the peer's record, which says whether it reads tombstones.
-                Some(peer) if peer.record.is_none() => true,
-                Some(peer) if peer.supports(Feature::Retirement) => {
-                    (0..MESSAGES_PER_TICK).all(|_| self.send_relay_batch(&to, &mut cursor))
-                }
-                _ => false,
+                // Tombstones go only to a peer whose record has arrived.
+                Some(peer) if !peer.has_record() => true,
+                Some(_) => (0..MESSAGES_PER_TICK).all(|_| self.send_relay_batch(&to, &mut cursor)),
+                None => false,
             };
             self.retired.relay.cursors.extend(is_unfinished.then_some((to, cursor)));
         }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::archive::{Body, Tombstone};
 use crate::claim::{Claim, Phase};
-use crate::compat::Feature;
 use crate::ids::{Name, RunId};
 use crate::io::Action;
 use crate::limits;
@@ -17,7 +16,7 @@ use crate::mode::Mode;
 use crate::record::NodeState;
 use crate::time::Time;
 
-/// The tombstone of a ledger's run keeps an output of up to this many bytes, so that the nodes can
+/// The tombstone of a store's run keeps an output of up to this many bytes, so that the nodes can
 /// store it again after a database failover.
 pub(crate) const MAX_CACHED_OUTPUT: usize = 1024;
 /// A child's tombstone keeps args of up to this many bytes, by which a fan-out finds the child.
@@ -53,8 +52,8 @@ pub(crate) struct EndAccounting {
 }
 
 impl Task {
-    /// Whether the external store's ledger records the task once it has left gossip.
-    pub(crate) fn is_in_ledger(&self, env: &Env) -> bool {
+    /// Whether the store records the task once it has left gossip.
+    pub(crate) fn is_in_store(&self, env: &Env) -> bool {
         let is_external = match (self.local.as_deref(), &self.spec) {
             (Some(local), _) if local.draft.terms.mode == Mode::External => true,
             // This node runs the task in another mode, so the store has no row for it until it is imported.
@@ -62,14 +61,14 @@ impl Task {
             (_, Some(spec)) => env.config.mode_of(&spec.kind) == Mode::External,
             (_, None) => false,
         };
-        env.config.uses_ledger() && is_external
+        env.config.uses_store() && is_external
     }
 
     pub(crate) fn update_end_counts(&mut self, env: &mut Env) {
         let has_end = self.claims.ended().is_some() || self.claims.is_empty() && self.end.is_some();
         let is_unretired = self.end_copies().is_some()
             && self.rare.retiring.is_none()
-            && !self.is_in_ledger(env)
+            && !self.is_in_store(env)
             && !self.is_failed_with_undos()
             && !self.has_declared_end(env);
         let counted = EndAccounting {
@@ -105,7 +104,7 @@ impl Task {
 
     pub(crate) fn retire_if_due(&mut self, env: &mut Env) {
         let Some(at) = self.published_end_at() else { return self.rare.retiring = None };
-        let in_ledger = self.is_in_ledger(env);
+        let in_ledger = self.is_in_store(env);
         if !(in_ledger || self.rare.retiring.is_some()) || !env.may_retire() {
             return;
         }
@@ -142,15 +141,15 @@ impl Task {
     /// Whether no other claim still needs this node's end. Gossip shows the claims of a dead session to each node that
     /// joins, and only a published end stops that node from resuming the run. So such a claim delays the retirement
     /// until its session is forgotten.
-    pub(crate) fn is_ready_to_retire(&self, env: &Env) -> bool {
+    fn is_ready_to_retire(&self, env: &Env) -> bool {
         let Some(mine) = self.claims.get(&env.config.me) else { return false };
         let is_settled = |claim: &Claim| match claim.phase {
             Phase::Superseded => true,
             _ if claim.session == mine.session || env.is_forgotten(&claim.session) => true,
             _ if claim.run > mine.run => false,
-            // After a rollback, a node of an older release would see this failure and need its state for a retry.
+            // A node that misses the tombstone would see only this failure, without its state.
             Phase::Failed
-                if claim.run == mine.run && env.is_void(claim) && self.is_in_ledger(env) =>
+                if claim.run == mine.run && env.is_void(claim) && self.is_in_store(env) =>
             {
                 false
             }
@@ -158,7 +157,7 @@ impl Task {
                 claim.phase == mine.phase && claim.epoch <= mine.epoch || mine.outranks(claim)
             }
             _ if claim.phase.holds_name() || env.is_void(claim) => false,
-            _ => !claim.outranks(mine) || self.is_in_ledger(env),
+            _ => !claim.outranks(mine) || self.is_in_store(env),
         };
         self.calls.is_none()
             && self.rare.pending_branch.is_none()
@@ -178,7 +177,7 @@ impl Task {
             return;
         }
         match output {
-            output if self.is_in_ledger(env) => {
+            output if self.is_in_store(env) => {
                 self.retire_end(env, output.filter(|it| it.len() <= MAX_CACHED_OUTPUT));
             }
             Some(state) if state.len() > limits::OUTPUT => {
@@ -203,7 +202,7 @@ impl Task {
     /// A tombstone for this node's claim, with an age of zero and without an output.
     pub(crate) fn make_tombstone(&self, env: &Env) -> Option<Tombstone> {
         let local = self.local.as_deref()?;
-        let (claim, in_ledger) = (local.claim(), self.is_in_ledger(env));
+        let (claim, in_ledger) = (local.claim(), self.is_in_store(env));
         let is_deleted = claim.is_deletion();
         let last = self.rare.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
@@ -267,9 +266,9 @@ impl Task {
             return self.purge_retired(env, tombstone);
         }
         if self.has_stale_sleep_tombstone(env) {
-            env.agenda.dirty.insert(self.name.clone());
+            env.scheduler.dirty.insert(self.name.clone());
         }
-        // If a ledger records the task, the external store stops this node's outdated run, so nothing is done here.
+        // If a store records the task, it stops this node's outdated run, so nothing is done here.
         if !tombstone.in_ledger {
             self.restore_end(env, tombstone);
             self.purge_when_stopped = true;
@@ -336,11 +335,11 @@ impl Task {
                 self.rare.reconciled_writers,
             ) = (None, None, None, None);
             env.cancel_alarm(&self.name);
-            env.agenda.waiting_for_slot.remove(&self.name);
+            env.scheduler.waiting_for_slot.remove(&self.name);
             env.ballots.forget(&self.name);
             self.forget_if_retired(env, tombstone);
         }
-        env.agenda.dirty.insert(self.name.clone());
+        env.scheduler.dirty.insert(self.name.clone());
     }
 
     fn is_retired(&self, tombstone: &Tombstone, run: RunId) -> bool {
@@ -358,7 +357,7 @@ impl Task {
 
     /// Forgets the spec, the command and the epoch of a name that is not in use, unless they are
     /// of a later run than the tombstone's. Returns whether they were forgotten.
-    pub(crate) fn forget_if_retired(&mut self, env: &mut Env, tombstone: &Tombstone) -> bool {
+    pub(super) fn forget_if_retired(&mut self, env: &mut Env, tombstone: &Tombstone) -> bool {
         let runs = [self.spec.as_ref().map(|it| it.run), self.command.as_deref().map(|it| it.run)];
         let is_retired = runs
             .iter()
@@ -376,26 +375,20 @@ impl Task {
 impl MachineConfig {
     /// How far the number of names may exceed `max_names`, counting only ended runs that are not retired yet.
     pub(crate) fn max_ended_names(&self) -> usize {
-        if self.record.supports(Feature::Retirement) {
-            self.max_names.max(MAX_UNRETIRED_ENDS * 16)
-        } else {
-            0
-        }
+        self.max_names.max(MAX_UNRETIRED_ENDS * 16)
     }
 }
 
 impl Env {
-    /// Whether runs may leave gossip now. All nodes must support it: an older release would resume a retired run.
+    /// Whether runs may leave gossip now. A peer gets no tombstones until its record has arrived.
     pub(crate) fn may_retire(&self) -> bool {
         let is_member =
             matches!(self.status.state, NodeState::Up | NodeState::Cordoned | NodeState::Draining);
-        self.config.record.supports(Feature::Retirement)
-            && is_member
-            && self.members.all_support(Feature::Retirement)
+        is_member && self.members.has_all_records()
     }
 
-    /// How long the end of a ledger's run waits before it is retired, so that callers get its output from memory.
-    pub(crate) fn retire_delay(&self) -> Duration {
+    /// How long the end of a store's run waits before it is retired, so that callers get its output from memory.
+    fn retire_delay(&self) -> Duration {
         let is_crowded = self.known.name_count >= self.config.max_names / 2;
         if is_crowded || self.drain.is_some() {
             Duration::ZERO
@@ -411,8 +404,7 @@ impl Env {
     }
 
     pub(crate) fn exempt_name_count(&self) -> usize {
-        let has_older_peer = self.members.peer_lacking(Feature::Retirement).is_some();
-        if has_older_peer { 0 } else { self.known.ended_count.min(self.config.max_ended_names()) }
+        self.known.ended_count.min(self.config.max_ended_names())
     }
 
     /// Retracts a claim and its spec after the tombstone has had time to arrive. A peer that saw
@@ -441,7 +433,7 @@ impl Machine {
             if task.is_some() {
                 known.push(tombstone);
             } else if is_new && self.env.has_children(&tombstone.name) {
-                self.env.agenda.dirty.insert(tombstone.name);
+                self.env.scheduler.dirty.insert(tombstone.name);
             }
         }
         // Write the tombstones to the disk before deleting the runs that they replace.
@@ -468,7 +460,7 @@ impl Machine {
         }
         if has_resumed {
             let own = self.env.known.claims.names_of(&self.env.config.me);
-            self.env.agenda.deferred.extend(own);
+            self.env.scheduler.deferred.extend(own);
         }
         let kept = MAX_UNRETIRED_ENDS.min(self.env.config.max_names / 20);
         let unretired = &self.env.retired.unretired_ends;
@@ -483,7 +475,7 @@ impl Machine {
         let due = unretired.iter().take(surplus).chain(old.filter(|(_, name)| loses_nothing(name)));
         for name in Vec::from_iter(due.take(RETIREMENTS_PER_TICK).map(|(_, name)| name.clone())) {
             self.update(&name, |task, _| task.rare.retiring = Some(RetireStage::Due(now)));
-            self.env.agenda.dirty.insert(name);
+            self.env.scheduler.dirty.insert(name);
         }
         self.limit_large_failures();
     }

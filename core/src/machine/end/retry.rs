@@ -7,8 +7,7 @@ use crate::claim::{Phase, RunCommand};
 use crate::ids::RunId;
 use crate::io::{CallError, Cause};
 use crate::machine::Env;
-use crate::machine::begin::recover::transfer_timeout;
-use crate::machine::local::{Caller, Local, Purpose};
+use crate::machine::local::{Caller, Purpose};
 use crate::machine::task::Task;
 use crate::record::NodeState;
 
@@ -86,7 +85,7 @@ impl Task {
             env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
         // A flow's record lists each retry, so a flow needs the command too.
         let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
-            && !self.is_in_ledger(env)
+            && !self.is_in_store(env)
             && !self.is_cancelled(run);
         if (was_retired && !self.is_cancelled(run)) || is_logged {
             let lowest = if was_retired { env.now.unix_secs() } else { 1 };
@@ -117,17 +116,5 @@ impl Task {
                 self.replicate_now(env, targets, &header, &state);
             }
         }
-    }
-}
-
-impl Env {
-    /// Whether a retried run still waits for a replica to have its state, since its first step may crash this process.
-    pub(crate) fn retry_awaits_replica(&self, local: &Local) -> bool {
-        local.latest.as_deref().is_some_and(|last| {
-            let waited = self.now.at.since(local.replicas.copies.sent_at);
-            self.commit_holder_count(local) == 0
-                && local.replicas.accepting_count() > 0
-                && waited < transfer_timeout(last.len)
-        })
     }
 }

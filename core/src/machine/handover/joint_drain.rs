@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::compat::Feature;
 use crate::ids::SessionId;
 use crate::io::Gone;
 use crate::machine::local::Local;
@@ -63,15 +62,11 @@ fn has_disk(peer: &Peer) -> bool {
 
 /// Whether a peer drains, and stays until it has the final states of the other draining nodes.
 fn takes_final_states(peer: &Peer) -> bool {
-    peer.state == NodeState::Draining
-        && peer.linked
-        && peer.is_live()
-        && has_disk(peer)
-        && peer.supports(Feature::Restarts)
+    peer.state == NodeState::Draining && peer.linked && peer.is_live() && has_disk(peer)
 }
 
 impl Env {
-    /// Whether the data directory, rather than an external store, keeps the states of some kind.
+    /// Whether the data directory, rather than a store, keeps the states of some kind.
     fn relies_on_disk(&self) -> bool {
         let has_other_mode = || self.config.modes().iter().any(|mode| *mode != Mode::External);
         self.config.durable
@@ -87,7 +82,7 @@ impl Env {
     }
 
     /// Announces that this node's own tasks are drained. Returns whether a draining peer may still send a final state.
-    pub(crate) fn announce_drained(&mut self) -> bool {
+    pub(super) fn announce_drained(&mut self) -> bool {
         if !std::mem::replace(&mut self.restart.own_status.is_drained, true) {
             self.restart.informed_peers.clear();
             self.tick_restart();
@@ -97,9 +92,7 @@ impl Env {
                 && self.members.is_reachable(self.now.at, session)
                 && self.restart.peer_statuses.get(session).is_none_or(|it| !it.is_drained)
         };
-        let may_drain = |peer: &Peer| {
-            peer.can_be_replica() && has_disk(peer) && peer.supports(Feature::Restarts)
-        };
+        let may_drain = |peer: &Peer| peer.can_be_replica() && has_disk(peer);
         let is_early = self.relies_on_disk()
             && self.drain.as_ref().is_some_and(|drain| drain.elapsed(self.now.at) < MIN_DRAIN_TIME)
             && self.members.iter().any(|(_, peer)| may_drain(peer));
@@ -114,12 +107,12 @@ impl Task {
             return Vec::new();
         }
         self.replica_picker(env).choose(&[], env.config.replicas, |session, peer| {
-            takes_final_states(peer).then(|| env.doubts_about(session))
+            takes_final_states(peer).then(|| env.risks_about(session))
         })
     }
 
     /// The draining replicas that lack the task's newest state.
-    pub(crate) fn lagging_replicas(&self, env: &Env, local: &Local) -> Vec<SessionId> {
+    pub(super) fn lagging_replicas(&self, env: &Env, local: &Local) -> Vec<SessionId> {
         let mut replicas = self.draining_replicas(env);
         let newest = self.newest_checkpoint(local);
         replicas.retain(|to| {

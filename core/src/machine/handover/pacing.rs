@@ -78,7 +78,7 @@ impl Local {
 
 impl Task {
     /// Returns whether the offer was deferred, because too many are in flight.
-    pub(crate) fn defer_offer(&self, env: &mut Env) -> bool {
+    pub(super) fn defer_offer(&self, env: &mut Env) -> bool {
         let Some(local) = &self.local else { return false };
         let (is_idle, active) =
             (local.draft.mostly_waits || !local.runs(), Reverse(local.loop_state.progressed_at));
@@ -130,17 +130,17 @@ impl Env {
             || (!pacing.late_targets.is_empty() && !self.has_time_to_drain())
     }
 
-    /// Puts one deferred task on the agenda, if it may be offered now. Returns whether it did.
+    /// Schedules one deferred task, if it may be offered now. Returns whether it did.
     pub(crate) fn resume_deferred_offer(&mut self) -> bool {
         let first = self.drain.as_ref().and_then(|drain| drain.pacing.deferred.first());
         let may = first.is_some_and(|task| self.may_offer(task.is_idle));
         let next =
             self.drain.as_mut().filter(|_| may).and_then(|it| it.pacing.deferred.pop_first());
-        next.map(|task| self.agenda.dirty.insert(task.name)).is_some()
+        next.map(|task| self.scheduler.dirty.insert(task.name)).is_some()
     }
 
     /// A target has answered an offer, or has acknowledged a final checkpoint.
-    pub(crate) fn note_target_answer(&mut self, target: &SessionId) {
+    pub(super) fn note_target_answer(&mut self, target: &SessionId) {
         if let Some(drain) = &mut self.drain {
             drain.pacing.answered_at.insert(target.clone(), self.now.at);
             drain.pacing.late_targets.remove(target);
@@ -149,14 +149,14 @@ impl Env {
 
     /// When the timeout starts for a request that was `sent` to a target. Each answer restarts it, because a target
     /// that answers earlier requests is only busy.
-    pub(crate) fn timeout_start(&self, target: &SessionId, sent: Time) -> Time {
+    pub(super) fn timeout_start(&self, target: &SessionId, sent: Time) -> Time {
         let answered = self.drain.as_ref().and_then(|drain| drain.pacing.answered_at.get(target));
         answered.map_or(sent, |at| sent.max(*at)) + self.extra_timeout(target)
     }
 
     /// Tells all tasks to commit, once per drain, in case the process is killed. If offers are deferred, this waits for
     /// `CONGESTION_THRESHOLD`: most tasks leave by then, and commits would only delay them.
-    pub(crate) fn commit_for_drain(&mut self) {
+    pub(super) fn commit_for_drain(&mut self) {
         let Some(drain) = &mut self.drain else { return };
         let elapsed = drain.elapsed(self.now.at);
         let is_due = (elapsed.is_zero() && drain.pacing.deferred.is_empty())

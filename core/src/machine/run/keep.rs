@@ -16,7 +16,7 @@ use crate::machine::activity::{Activity, StopReason};
 use crate::machine::task::Task;
 use crate::message::{Message, Rejection};
 
-pub(crate) const MAX_RUNS_PER_NAME: usize = 4;
+const MAX_RUNS_PER_NAME: usize = 4;
 
 impl Task {
     /// Handles a peer's checkpoint. `in_step` is the time since the task committed it. Without that, a commit that is
@@ -221,7 +221,7 @@ impl Task {
             env.notify(Notice::WriteFailed { text, on_peer: false });
         }
         if from.is_some() && self.rare.reconcile_at.is_some() {
-            env.agenda.dirty.insert(name.clone());
+            env.scheduler.dirty.insert(name.clone());
             // Replicate the peer's branch, because its writer and this node may both die before it is reconciled. A
             // node that is giving up the task does not reconcile.
             let activity = self.local.as_deref().map(|local| &local.activity);

@@ -98,7 +98,7 @@ impl Task {
     }
 
     /// Starts a paused or parked task here. If this node cannot take it, parks it for a node that can.
-    pub(crate) fn unpark(&mut self, env: &mut Env) {
+    pub(super) fn unpark(&mut self, env: &mut Env) {
         let Some(local) = &self.local else { return };
         let (spec, version) = (local.spec.clone(), self.state_version(local));
         if self.may_take(env, &spec, version) {
@@ -127,7 +127,7 @@ impl Task {
     }
 
     /// Claims a paused or parked task again. If it never ran here, the session that handed it over is remembered,
-    /// because that session may still have the external store's grant long after gossip dropped its claim (Rule 30).
+    /// because that session may still have the store's grant long after gossip dropped its claim (Rule 30).
     fn claim_kept(&mut self, env: &mut Env, spec: Spec, purpose: Purpose) {
         let handed_over = self.local.as_deref().filter(|local| {
             env.config.is_in_store(&spec.kind)
@@ -209,7 +209,7 @@ impl Task {
             return self.unpark_for(env, spec, Purpose::Run);
         }
         if self.is_full_here(env, &spec) {
-            env.agenda.waiting_for_slot.insert(self.name.clone());
+            env.scheduler.waiting_for_slot.insert(self.name.clone());
         }
         if !self.offer_to_best_node(env) {
             self.try_older_version(env);
@@ -260,7 +260,7 @@ impl Machine {
         let kept = self.tasks.local_names(|local| {
             matches!(local.activity, Activity::Kept(_) | Activity::Running) || local.finishes_step()
         });
-        self.env.agenda.deferred.extend(kept);
+        self.env.scheduler.deferred.extend(kept);
     }
 }
 

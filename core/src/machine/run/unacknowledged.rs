@@ -1,7 +1,7 @@
 //! Commits that no peer acknowledges, although gossip works (Rule 20).
 //!
 //! The owner puts into its claim what the missing acknowledgements would have put there, so that a taker parks the task
-//! and does not silently repeat its work. Every release reads those fields.
+//! and does not silently repeat its work.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub struct Unacknowledged {
 
 impl Task {
     /// Begins or ends the wait for an acknowledgement. Call whenever the newest commit or its holders change.
-    pub(crate) fn track_ack_wait(&mut self, env: &mut Env) {
+    pub(super) fn track_ack_wait(&mut self, env: &mut Env) {
         let Some(local) = &mut self.local else { return };
         if !env.awaits_ack(local) {
             local.replicas.ack_wait = None;

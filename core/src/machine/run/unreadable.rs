@@ -26,8 +26,8 @@ impl Task {
             && self.unreadable_by(spec).is_none_or(|by| !by.contains(node.revision()))
     }
 
-    /// Whether this process remembers that it could not read a run. `Claim::unreadable_by` is not enough: an owner of
-    /// an older release drops that list, and would offer the run here again and again.
+    /// Whether this process remembers that it could not read a run. `Claim::unreadable_by` is not enough: an owner whose
+    /// claim lacks that list would offer the run here again and again.
     pub(crate) fn has_failed_to_read(&self, spec: &Spec) -> bool {
         let here = self.rare.unreadable_run.as_deref();
         here.is_some_and(|(run, seen_version)| {
@@ -82,7 +82,7 @@ impl Task {
 
     /// Restarts a run that is parked for unreadable args once no untried build is left. The run then fails, and so
     /// stops counting against its concurrency limit.
-    pub(crate) fn evaluate_unreadable_args(&mut self, env: &mut Env) {
+    pub(super) fn evaluate_unreadable_args(&mut self, env: &mut Env) {
         let waits =
             |local: &&Local| local.draft.unreadable_by.as_ref().is_some_and(|it| it.only_args);
         let Some(local) = self.local.as_deref().filter(waits) else { return };
