@@ -179,7 +179,6 @@ mod node;
 mod post;
 mod public;
 mod rate;
-mod recorders;
 mod registry;
 #[cfg(test)]
 mod released;

@@ -194,7 +194,7 @@ pub mod controls {
 /// | target | logs |
 /// |---|---|
 /// | `handover::node` | startup, shutdown, state changes of this node and its peers, and messages that were not delivered |
-/// | `handover::store` | outages of the external store, duplicate tasks that the store refuses, vanished processes whose tasks the store releases |
+/// | `handover::store` | outages of the store, duplicate tasks that the store refuses, vanished processes whose tasks the store releases |
 /// | `handover::admin` | commands through the admin router, reads of task data |
 /// | `handover::schedule` | scheduled runs that were skipped |
 /// | `handover::task` | failed attempts, completion, parking and quarantine, in one span per task (`task`, `kind`, `epoch`; `name` repeats `task`, and is lost in JSON) |

@@ -8,7 +8,7 @@ const LIBRARY_TERMS = [
   'max_(?:ended_bytes|names|registrations|running)',
   'into_make_service_with_connect_info[^`]*',
   'advertise|await|drain_budget|end_if_blocked|node_id|run_timeout|silence_floor|voters',
-  'Ledger|rerun|(?:tombstone_)?retention|\\.added|\\.was|#\\[serde\\(\\w+\\)\\]',
+  'rerun|(?:tombstone_)?retention|\\.added|\\.was|#\\[serde\\(\\w+\\)\\]',
 ];
 const LIBRARY_CODE = new RegExp(`\`(${LIBRARY_TERMS.join('|')})\``);
 

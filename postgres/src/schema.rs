@@ -10,7 +10,7 @@ use crate::Error;
 /// [`Postgres::connect`](crate::Postgres::connect) applies the missing migrations. For your own
 /// migration tool, prefer [`Schema::migrations`].
 ///
-/// Each version keeps the previous version's functions, and gives existing roles the rights that
+/// Each version keeps the functions that users and the previous release call, and gives existing roles the rights that
 /// their calls now need. If your build is too old for the schema, `connect` returns
 /// [`Error::NewerSchema`].
 ///

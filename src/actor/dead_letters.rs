@@ -2,7 +2,7 @@
 //!
 //! A dead letter stays in the outbox, as the start of a kind that cannot exist. This is a stored format.
 
-use crate::recorders::counter;
+use metrics::counter;
 use bytes::Bytes;
 
 use super::stored::{Action, Agenda, Parcel};

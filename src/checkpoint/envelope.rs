@@ -67,7 +67,7 @@ pub(crate) fn peek(prefix: &[u8]) -> Option<Header> {
     parse(FORMAT.peek(prefix)?).ok()
 }
 
-/// The part of its last checkpoint that a ledger keeps for a cancelled flow or declared task: all of
+/// The part of its last checkpoint that a store keeps for a cancelled flow or declared task: all of
 /// a small one, and otherwise enough for [`peek`]. None for other tasks. `handover.remains` does the same.
 pub(crate) fn remains(checkpoint: &Bytes) -> Option<Bytes> {
     let is_kept = |header: &Header| header.trail.is_some() || header.declared.is_some();

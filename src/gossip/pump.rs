@@ -249,7 +249,7 @@ impl Pump {
                 returned: accepted.returned,
             };
             if self.events.try_send(event).is_err() {
-                crate::recorders::counter!("handover_gossip_dropped_total", "what" => "event")
+                metrics::counter!("handover_gossip_dropped_total", "what" => "event")
                     .increment(1);
             }
         }
@@ -386,7 +386,7 @@ impl Pump {
             None => false,
         };
         if !sent {
-            crate::recorders::counter!("handover_gossip_send_errors_total").increment(1);
+            metrics::counter!("handover_gossip_send_errors_total").increment(1);
         }
     }
 

@@ -70,7 +70,7 @@ impl Rejected {
     }
 
     pub(super) fn count(self) {
-        crate::recorders::counter!("handover_gossip_rejected_total", "reason" => self.reason())
+        metrics::counter!("handover_gossip_rejected_total", "reason" => self.reason())
             .increment(1);
     }
 }

@@ -374,7 +374,7 @@ impl Runner {
     /// Puts the own truth over whatever stands in the engine.
     fn overwrite(&mut self, chitchat: &mut Chitchat) {
         let state = chitchat.self_node_state();
-        crate::recorders::counter!("handover_gossip_foreign_writes_total").increment(1);
+        metrics::counter!("handover_gossip_foreign_writes_total").increment(1);
         tracing::warn!(
             target: "handover::gossip",
             "a peer wrote gossip data that only this node may write: this node has overwritten it"
@@ -491,7 +491,7 @@ impl Runner {
         let one_way = self.shared.peers.lock().one_way(now);
         for (direction, count) in [("unechoed", one_way.unechoed), ("unheard", one_way.second_hand)]
         {
-            crate::recorders::gauge!("handover_gossip_one_way", "direction" => direction)
+            metrics::gauge!("handover_gossip_one_way", "direction" => direction)
                 .set(count as f64);
         }
         let lately = now.back(self.config.timing.silence_floor);

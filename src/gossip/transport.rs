@@ -44,7 +44,7 @@ impl Outbound {
     /// Drops the message if the pump is behind.
     pub(super) fn queue(self, pump: &mpsc::Sender<Self>) {
         if pump.try_send(self).is_err() {
-            crate::recorders::counter!("handover_gossip_dropped_total", "what" => "outgoing")
+            metrics::counter!("handover_gossip_dropped_total", "what" => "outgoing")
                 .increment(1);
         }
     }

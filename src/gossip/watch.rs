@@ -78,7 +78,7 @@ impl Watch {
     /// It has ended: returns when it may begin again, or when gossip is told to end.
     pub(super) async fn ended(&mut self, part: Part, reason: &str) {
         let part = part.label();
-        crate::recorders::counter!("handover_gossip_restarts_total", "part" => part).increment(1);
+        metrics::counter!("handover_gossip_restarts_total", "part" => part).increment(1);
         tracing::error!(target: "handover::gossip", part, reason, "a gossip component ended unexpectedly and is being restarted");
         self.tell(GossipEvent::Ended { reason: format!("{part}: {reason}"), restarted: true })
             .await;

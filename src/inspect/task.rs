@@ -334,7 +334,7 @@ impl TaskInfo {
 /// | `unreplicated` | No peer has acknowledged some tasks' checkpoints for `silence_floor` plus 2 s, or longer with large states or an overload. | Keep the node running. Check the other nodes' connections and disks. |
 /// | `damage` | The node found corruption in its data directory. The problem is shown for an hour. | Check the disk. |
 /// | `too_many_failures` | Failed runs fill most of their share of `max_ended_bytes`, or the node has evicted one in the last 24 h. An evicted run cannot be retried. | Retry or dismiss the failed runs, or raise `max_ended_bytes`. |
-/// | `store_away` | The external store is unavailable. | Restore the database. |
+/// | `store_away` | The store is unavailable. | Restore the database. |
 /// | `locks_not_shared` | The node takes locks, and shares only the store with other live nodes, which can hold the same locks. | Link the nodes, or use a task or a limit of 1. |
 /// | `actors_not_linked` | The node runs actors, and shares only the store with other live nodes that run them. Messages between the two sides fail or wait. | Link the nodes. |
 /// | `directory_missing` | The node stopped last, and has returned without its data directory. | Restart it on that directory. If that is lost, run `handover stop-waiting`. |

@@ -33,13 +33,13 @@ pub(super) async fn listen(mut listener: Box<dyn Listener>, shared: Arc<Shared>)
             Ok((stream, from)) => match door.check(from) {
                 Ok(()) => door.begin(stream, from),
                 Err(reason) => {
-                    crate::recorders::counter!("handover_link_rejected_total", "reason" => reason)
+                    metrics::counter!("handover_link_rejected_total", "reason" => reason)
                         .increment(1);
                     tracing::debug!(target: "handover::link", %from, reason, "rejected a connection");
                 }
             },
             Err(error) => {
-                crate::recorders::counter!("handover_link_rejected_total", "reason" => "accept")
+                metrics::counter!("handover_link_rejected_total", "reason" => "accept")
                     .increment(1);
                 if let Some(unsaid) = failing.speak(door.shared.clock.boot()) {
                     tracing::warn!(target: "handover::link", %error, unsaid, "cannot accept a connection");

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::recorders::counter;
+use metrics::counter;
 use tokio::time::Instant;
 
 use crate::error::one_line;

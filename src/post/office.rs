@@ -8,7 +8,7 @@ mod routes;
 mod silence;
 mod tasks;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::Hash;
@@ -68,8 +68,8 @@ impl Offices {
         let _ = self.line.way.set((me, mailer));
     }
 
-    pub(crate) fn set_peers(&self, peers: BTreeMap<SessionId, bool>) {
-        self.line.context.set_peers_with_record(peers.into_keys().collect());
+    pub(crate) fn set_peers_with_record(&self, peers: BTreeSet<SessionId>) {
+        self.line.context.set_peers_with_record(peers);
     }
 
     /// Decides whether the nodes for which senders wait are silent. Call it at least once a tick.
@@ -89,7 +89,7 @@ impl Offices {
     }
 
     /// Those that are there and that no link leads to, each with who relays to it, if that is known.
-    pub(crate) fn reroute(&self, unlinked: BTreeMap<SessionId, Option<SessionId>>) {
+    pub(crate) fn reroute(&self, unlinked: BTreeSet<SessionId, Option<SessionId>>) {
         let mut routes = self.line.routes();
         if routes.is_empty() && unlinked.is_empty() {
             return;

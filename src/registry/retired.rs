@@ -65,7 +65,7 @@ impl Registry {
         Some(self.retired.wall_ms_of(archive).saturating_sub(ms(archive.get(&entry.name)?.age)))
     }
 
-    /// Whether the run has failed, can be retried, and is dismissed. A ledger keeps its own marks.
+    /// Whether the run has failed, can be retried, and is dismissed. A store keeps its own marks.
     pub(crate) fn is_dismissed(&self, entry: &Entry) -> bool {
         entry.state == TaskState::Failed && !entry.expired && self.has_dismissal(entry.failure())
     }

@@ -39,8 +39,6 @@ pub(crate) mod versions;
 use std::fmt;
 
 pub use self::enqueue::{Enqueue, Limit};
-#[doc(hidden)]
-pub use self::interface::Store as Ledger;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub use self::memory::MemoryStore;

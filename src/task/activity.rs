@@ -163,9 +163,9 @@ pub(crate) enum Held {
     Majority,
     /// The node delays steps to catch up (Rule 37).
     Overload,
-    /// The external store has not answered.
+    /// The store has not answered.
     Store,
-    /// The external store says that this session holds the task.
+    /// The store says that this session holds the task.
     Owner(Box<str>),
     /// Other suspected poison tasks have had their turns since this time.
     Suspects(Time),

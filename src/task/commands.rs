@@ -38,7 +38,7 @@ pub(crate) struct LoopCommands {
     pub(crate) is_unconfirmed: bool,
     /// The answer to `Event::EndRequested`.
     pub(crate) may_end: Option<bool>,
-    /// The epoch that an external store has given, for as long as it accepts this copy.
+    /// The epoch that an store has given, for as long as it accepts this copy.
     pub(crate) token: Option<Epoch>,
     /// Counts the permissions to leave a wait.
     pub(crate) wakes: u32,

@@ -277,7 +277,7 @@ pub(crate) type Host = Arc<OnceLock<Weak<dyn Any + Send + Sync>>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Turn {
     pub(crate) lease: Lease,
-    /// The epoch of an external store, which stands for the lease's.
+    /// The epoch of an store, which stands for the lease's.
     pub(crate) token: Option<Epoch>,
     /// Number of the last successful step of the line.
     pub(crate) seq: u64,

@@ -108,7 +108,7 @@ impl Kinds {
         Ok(())
     }
 
-    /// Adds one of the library's kinds that a node with a ledger runs only until its import (Rule 43).
+    /// Adds one of the library's kinds that a node with a store runs only until its import (Rule 43).
     pub(crate) fn register_for_import<J: Job>(&mut self, job: J) -> Result<(), RegisterError> {
         let kind = Kind::new(J::kind())?;
         self.kinds.remove(&kind);

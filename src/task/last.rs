@@ -30,7 +30,7 @@ pub(crate) fn unpack(packed: &Bytes) -> Result<Option<(Header, Bytes)>, String> 
     envelope::decode(packed).map(Some).map_err(|error| error.to_string())
 }
 
-/// What a ledger keeps of a finished or cancelled run, in the place of its checkpoint.
+/// What a store keeps of a finished or cancelled run, in the place of its checkpoint.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ending {

@@ -344,7 +344,7 @@ pub trait Task: Send + Sync + 'static {
     /// After that time, [`Cx::receive`] returns `None`. If the step then returns [`Step::More`], the
     /// task sleeps until a message comes, or until the deadline of [`Cx::receive_until`].
     ///
-    /// This needs [`Mode::External`] and a store with a ledger, such as Postgres. Otherwise the task stays in memory,
+    /// This needs [`Mode::External`] and a store. Otherwise the task stays in memory,
     /// and `receive` keeps waiting.
     fn idle_after(&self) -> Option<Duration> {
         None

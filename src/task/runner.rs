@@ -69,7 +69,7 @@ pub(crate) struct RunnerConfig {
     pub(crate) closure_grace: Duration,
     /// Where messages to tasks arrive.
     pub(crate) office: Arc<Office>,
-    /// Where the signals of tasks wait that no ledger keeps.
+    /// Where the signals of tasks wait that no store keeps.
     pub(crate) inboxes: Arc<dyn Inboxes>,
     /// Where retried runs that no store keeps wait for their turn.
     pub(crate) queue: Option<Arc<dyn super::RetryQueue>>,
@@ -89,7 +89,7 @@ pub(crate) struct Launch {
     pub(crate) lineage: Vec<Ancestor>,
     pub(crate) seq: u64,
     pub(crate) past: Past,
-    /// Set if an external store decides about the task.
+    /// Set if an store decides about the task.
     pub(crate) arrival: Option<Arrival>,
 }
 
@@ -192,7 +192,7 @@ impl Runner {
         }
     }
 
-    /// Passes a loop's commit, or its stop, on to the external store that decides about its task.
+    /// Passes a loop's commit, or its stop, on to the store that decides about its task.
     pub(crate) fn tell_store(&self, event: &Event) {
         let hold = |name| self.tasks.get(name).and_then(|entry| entry.hold.as_ref());
         match event {
@@ -229,7 +229,7 @@ impl Runner {
         }
     }
 
-    /// Whether an external store decides about any task that has not stopped.
+    /// Whether an store decides about any task that has not stopped.
     pub(crate) fn has_holds(&self) -> bool {
         self.tasks.values().any(|entry| entry.hold.is_some() && !entry.is_over())
     }
@@ -250,7 +250,7 @@ impl Runner {
         running.and_then(|it| it.hold.as_ref()).is_some_and(|hold| hold.is_importing())
     }
 
-    /// Asks the external store whether it still accepts each task.
+    /// Asks the store whether it still accepts each task.
     pub(crate) fn check_holds(&self) {
         self.tasks.values().filter_map(|entry| entry.hold.as_ref()).for_each(Hold::recheck);
     }
@@ -357,7 +357,7 @@ impl Runner {
         self.permit.send_replace(permit);
     }
 
-    /// A transfer is decided: the next task may stop for its own. With an external store that is
+    /// A transfer is decided: the next task may stop for its own. With an store that is
     /// when the store has answered, or tasks would queue there instead.
     pub(crate) fn free_slot(&mut self, name: &Name) {
         let stopped = self.tasks.get(name).filter(|entry| entry.is_over());

@@ -16,7 +16,7 @@ use crate::rules::window::TransferWindow;
 /// end must not keep other tasks from leaving.
 const RESERVATION_TTL: Duration = Duration::from_millis(10);
 
-/// A slot waits at most this long for an external store, which may hang.
+/// A slot waits at most this long for an store, which may hang.
 const STORE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The cost to a task of waiting for a slot. Slots are reserved in this order.

@@ -27,7 +27,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::recorders::Histogram;
+use metrics::Histogram;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -191,8 +191,8 @@ impl TaskLoop {
     ) -> Box<Self> {
         let meters = Meters {
             of_kind: kind.meter,
-            step: crate::recorders::histogram!("handover_step_seconds", "kind" => spec.kind.to_string()),
-            age: crate::recorders::histogram!(
+            step: metrics::histogram!("handover_step_seconds", "kind" => spec.kind.to_string()),
+            age: metrics::histogram!(
                 "handover_checkpoint_age_seconds",
                 "kind" => spec.kind.to_string(),
                 "at" => "commit",

@@ -2,7 +2,7 @@
 
 -- Makes `me` the keeper of waiting runs. For a kind with an entry in `floors`, the search begins at
 -- that number, and covers only the priority in `priorities`: see poll_3. It also claims up to
--- `claims` runs of each kind, with the lease 0: see `Ledger::assign_and_claim`.
+-- `claims` runs of each kind, with the lease 0: see `Store::poll`.
 create or replace function handover.take_3(
     me text, room integer, kinds text[], rooms integer[], takes_large boolean, priorities integer[], floors bigint[],
     claims integer[], a_revision text, generation bigint, generation_ms bigint,
@@ -259,7 +259,7 @@ begin
     select recipient, name, run from (table unheld except table released) locked;
 end $$;
 
--- Serves a node's poll. `version` is 3, or 1 from a node whose store has no ledger. The rows, by `what`:
+-- Serves a node's poll. `version` is 3, or 1 from a node of 0.5.0 behind a wrapper without that release's trait `Ledger`. The rows, by `what`:
 --   'generation'  number_
 --   'controls'    number_ is the version of the controls
 --   'beat'        text_ is the session, number_ its counter

@@ -1,4 +1,4 @@
--- What nodes report about their troubled runs, for the nodes that cannot ask them. See `Ledger::report`.
+-- What nodes report about their troubled runs, for the nodes that cannot ask them. See `Store::report`.
 
 -- A run's report, unless it is outdated. Each claim changes the epoch, so no other write has to clear it.
 create or replace function handover.report_of(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use handover::controls::Rate;
 use handover::errors::OutputError;
-use handover::store::{Ledger, Poll, Store};
+use handover::store::{Poll, Store};
 use handover::tasks::{Name, Signal};
 use handover::{Enqueue, Kind, Node};
 
@@ -154,7 +154,7 @@ async fn held_back_runs_let_others_pass_and_start_when_their_time_is_over() {
     let (store, kind) = (server.store().await, Kind::new("k").unwrap());
     let take = async |room| {
         let poll = Poll { room, kinds: vec![(kind.clone(), room)], ..Poll::default() };
-        let runs = store.assign("a", &poll).await.unwrap().polled.runs;
+        let runs = store.poll("a", "", &poll, &[]).await.unwrap().runs;
         runs.into_iter().map(|(name, ..)| name.to_string()).collect::<Vec<_>>()
     };
     server

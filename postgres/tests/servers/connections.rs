@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use handover::store::{Filter, Ledger, Store, Write};
+use handover::store::{Filter, Store, Write};
 use handover::{Enqueue, Name};
 use handover_postgres::{Error, Postgres, Settings};
 use tokio::time::{sleep, timeout};
@@ -29,7 +29,7 @@ pub(crate) fn url_of(ports: &[u16]) -> String {
 }
 
 pub(crate) async fn until_it_polls(store: &Postgres) {
-    until("a poll succeeds", async || store.poll("a", &room(0)).await.is_ok()).await;
+    until("a poll succeeds", async || store.poll("a", "", &room(0), &[]).await.is_ok()).await;
 }
 
 #[needs::postgres]
@@ -49,12 +49,12 @@ async fn callback_supplies_the_rotated_password() {
     });
     let store = builder.connect().await.unwrap();
     server.execute("alter role shop password 'n/e w'").await;
-    let refusal = async || store.poll("a", &room(0)).await.unwrap_err().to_string();
+    let refusal = async || store.poll("a", "", &room(0), &[]).await.unwrap_err().to_string();
     assert!(refusal().await.contains("current password"));
     *password.lock().unwrap() = None;
     assert!(refusal().await.contains("the vault is sealed"));
     *password.lock().unwrap() = Some("n/e w");
-    store.poll("a", &room(0)).await.unwrap();
+    store.poll("a", "", &room(0), &[]).await.unwrap();
 }
 
 #[needs::postgres]
@@ -67,7 +67,7 @@ async fn host_that_hangs_is_passed_over_and_not_tried_first_again() {
     let store = Postgres::connect(&url).await.unwrap();
     first.lead_to(None);
     second.lead_to(None);
-    let poll = async || timeout(Duration::from_secs(2), store.poll("a", &room(0))).await;
+    let poll = async || timeout(Duration::from_secs(2), store.poll("a", "", &room(0), &[])).await;
     assert!(poll().await.is_err() && poll().await.is_err());
     until_it_polls(&store).await;
     soon(store.read(&Name::new("t").unwrap())).await.unwrap();
@@ -121,7 +121,7 @@ async fn strict_defaults_of_the_server_fail_no_call() {
     server.execute(start).await;
     for _ in 0..20 {
         let one = handover::store::Poll { beat: true, ..room(1) };
-        let polled = join_all(stores.iter().map(|store| store.poll("a", &one))).await;
+        let polled = join_all(stores.iter().map(|store| store.poll("a", "", &one, &[]))).await;
         assert_eq!(polled.into_iter().map(|it| it.unwrap().runs.len()).sum::<usize>(), 3);
         let cancel = "select handover.cancel(name) from handover.tasks where stage = 'started'";
         server.execute(cancel).await;
@@ -183,7 +183,7 @@ async fn repeated_write_waits_for_the_standby_after_its_server_process_has_ended
     let stuck = format!("select count(*) {CONNECTIONS} and wait_event = 'SyncRep'");
     for _ in 0..2 {
         tokio::select! {
-            answer = store.write("a", &writes) => panic!("no standby has the write: {answer:?}"),
+            answer = store.write("a", "", &writes) => panic!("no standby has the write: {answer:?}"),
             () = until("the commit waits", async || server.number(&stuck).await == 1) => {}
         }
         // The commit is now visible, although only the primary has it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use handover::Name;
 use handover::controls::{Rate, Target};
-use handover::store::{ControlChange, Filter, Ledger, Poll};
+use handover::store::{ControlChange, Filter, Store, Poll};
 use tokio::time::{Instant, sleep};
 
 use crate::ledger::{rows_read, taken};
@@ -36,7 +36,7 @@ async fn backlog_of_a_paused_or_rated_key_is_not_read_by_polls() {
     let store = server.store().await;
     enqueue_with_key(&server, 5000).await;
     for _ in 0..4 {
-        store.assign("full", &Poll { beat: true, ..room(0) }).await.unwrap();
+        store.poll("full", "", &Poll { beat: true, ..room(0) }, &[]).await.unwrap();
         assert_eq!(taken(&store, 256).await.len(), 256);
     }
     assert!(
@@ -45,7 +45,7 @@ async fn backlog_of_a_paused_or_rated_key_is_not_read_by_polls() {
     store.control(&pause(Target::Key(key()))).await.unwrap();
     server.execute("select handover.start('other', 'k')").await;
     assert_eq!(taken(&store, 1).await, ["other"]);
-    until("polls rest", async || store.assign("a", &room(9)).await.unwrap().polled.next.is_none())
+    until("polls rest", async || store.poll("a", "", &room(9), &[]).await.unwrap().next.is_none())
         .await;
     server.execute("vacuum handover.tasks").await;
     assert!(rows_read(&server, POLL).await < 100);
@@ -77,7 +77,7 @@ async fn three_sessions_share_a_start_rate_without_a_burst_after_being_full() {
         while began.elapsed().as_secs() < 5 {
             let is_full = began.elapsed().as_secs() == 1;
             let poll = Poll { beat: is_full, ..room(if is_full { 0 } else { 9 }) };
-            let next = store.assign(me, &poll).await.unwrap().polled.next;
+            let next = store.poll(me, "", &poll, &[]).await.unwrap().next;
             sleep(next.unwrap_or(Duration::from_millis(400))).await;
             polls += 1;
         }

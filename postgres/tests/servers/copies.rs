@@ -47,7 +47,7 @@ async fn running_node_continues_with_higher_tokens_after_all_tables_are_emptied(
     let before = epoch(write(&store, "a", claim(None)).await);
     server.execute(&for_each_table("truncate %s restart identity")).await;
     server.execute("select handover.start('new', 'k')").await;
-    assert_eq!(store.poll("a", &room(9)).await.unwrap().runs.len(), 1);
+    assert_eq!(store.poll("a", "", &room(9), &[]).await.unwrap().runs.len(), 1);
     assert!(epoch(write(&store, "b", claim(None)).await) > before);
     server.execute("truncate handover.meta; select handover.ignore_timeline()").await;
     assert_eq!(server.number("select count(*) from handover.meta where ignores_timeline").await, 1);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, Held, Ledger, Poll, Sleep, Store,
+    Action, Answer, Change, Checkpoint, Command, End, Held, Poll, Sleep, Store,
 };
 use handover::{Epoch, Name};
 use handover_postgres::{MIGRATIONS, Postgres};
@@ -154,9 +154,9 @@ async fn a_failover_that_loses_the_base_costs_one_whole_checkpoint() {
     standby.kill();
     standby.port = primary.port;
     standby.start().await;
-    while run.store.poll("a", &Poll::default()).await.is_err() {}
+    while run.store.poll("a", "", &Poll::default(), &[]).await.is_err() {}
     // The first call finds the connection of the writes broken.
-    _ = run.store.write("a", &[]).await;
+    _ = run.store.write("a", "", &[]).await;
     for rows in 1..4 {
         run.steps(1).await;
         assert_eq!(standby.number(ROWS).await, rows);
@@ -195,7 +195,7 @@ async fn deltas_stay_with_a_failure_and_go_with_every_other_end() {
             _ => {
                 server.execute("select handover.note_retentions('{k}', '{0}')").await;
                 end(&run, failed(), Duration::ZERO).await;
-                run.store.poll("a", &Poll { beat: true, ..Poll::default() }).await.unwrap();
+                run.store.poll("a", "", &Poll { beat: true, ..Poll::default() }, &[]).await.unwrap();
             }
         }
         assert_eq!(server.number(ROWS).await, 0, "way {way}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, Enqueue, Filter, Held, Ledger, MemoryStore,
+    Action, Answer, Change, Checkpoint, Command, End, Enqueue, Filter, Held, MemoryStore,
     Poll, Sleep, State, Store, Work, Write,
 };
 use handover::{Kind, Name};
@@ -25,7 +25,7 @@ async fn hold(store: &Postgres) -> Held {
 }
 
 pub(crate) async fn taken(store: &Postgres, most: usize) -> Vec<String> {
-    let runs = store.assign("a", &room(most)).await.unwrap().polled.runs;
+    let runs = store.poll("a", "", &room(most), &[]).await.unwrap().runs;
     runs.iter().map(|(name, ..)| name.to_string()).collect()
 }
 
@@ -48,8 +48,8 @@ async fn run_that_was_locked_when_its_keeper_gave_it_back_is_assigned_at_a_later
     server.execute("select handover.start('t', 'k'), handover.start('u', 'k')").await;
     assert_eq!(taken(&store, 9).await, ["t", "u"]);
     let poll = async |again| {
-        let assigned = store.assign("a", &Poll { again, beat: true, ..room(9) }).await.unwrap();
-        assigned.polled.runs.iter().map(|(name, ..)| name.to_string()).collect::<Vec<_>>()
+        let assigned = store.poll("a", "", &Poll { again, beat: true, ..room(9) }, &[]).await.unwrap();
+        assigned.runs.iter().map(|(name, ..)| name.to_string()).collect::<Vec<_>>()
     };
     user.batch_execute("begin; select from handover.tasks where name = 't' for update")
         .await
@@ -78,10 +78,10 @@ async fn cancellation_skips_a_locked_child_and_a_later_poll_ends_it() {
     let cancel = Action::Cancel { retention: Duration::from_secs(3600) };
     store.apply("b", &[Command::new(Name::new("t").unwrap(), Uuid::max(), cancel)]).await.unwrap();
     let open = "select count(*) from handover.tasks where kind = 'c' and stage <> 'cancelled'";
-    while store.assign("a", &room(0)).await.unwrap().polled.next == Some(Duration::ZERO) {}
+    while store.poll("a", "", &room(0), &[]).await.unwrap().next == Some(Duration::ZERO) {}
     assert_eq!(server.number(open).await, 1);
     user.batch_execute("commit").await.unwrap();
-    store.assign("a", &room(0)).await.unwrap();
+    store.poll("a", "", &room(0), &[]).await.unwrap();
     assert_eq!(server.number(open).await, 0);
     assert_eq!(server.number("select count(*) from handover.chores").await, 0);
 }
@@ -103,7 +103,7 @@ async fn cancellation_in_sql_reaches_a_sleeper_and_its_children_without_a_node()
         server.number("select count(*) from handover.tasks where stage = 'cancelled'").await,
         301
     );
-    assert_eq!(store.assign("a", &room(0)).await.unwrap().cancelled.len(), 2);
+    assert_eq!(store.poll("a", "", &room(0), &[]).await.unwrap().cancelled.len(), 2);
 }
 
 #[needs::postgres]
@@ -118,7 +118,7 @@ async fn review_recovers_a_sleeper_that_a_delayed_claim_has_taken() {
         store.apply("a", &[command]).await.unwrap();
         write(&store, claimant, claim(None)).await;
         let review = Poll { beat: true, again: true, ..room(9) };
-        assert_eq!(store.assign(claimant, &review).await.unwrap().polled.runs.len(), 1);
+        assert_eq!(store.poll(claimant, "", &review, &[]).await.unwrap().runs.len(), 1);
     }
 }
 
@@ -132,14 +132,14 @@ async fn delayed_claim_does_not_renew_the_right_of_a_replaced_copy() {
         let name = Name::new("t").unwrap();
         let send = async |session, change| {
             let write = Write { name: name.clone(), run: Uuid::max(), change };
-            store.write(session, &[write]).await.unwrap().remove(0)
+            store.write(session, "", &[write]).await.unwrap().answers.remove(0)
         };
         let state = |text: &'static str| Checkpoint { seq: 1, bytes: text.into() };
         let replaced = Held { lease: 1, epoch: epoch(send("a", claim(None)).await) };
         let held = Held { lease: 1, epoch: epoch(send("b", claim(Some("a"))).await) };
         let sleep = Action::Sleep(Sleep::new(held, state("acknowledged"), Duration::MAX));
         let command = Command::new(name.clone(), Uuid::max(), sleep);
-        store.ledger().unwrap().apply("b", &[command]).await.unwrap();
+        store.apply("b", &[command]).await.unwrap();
         send("a", claim(None)).await;
 
         let keep = Change::Keep { held: replaced, checkpoint: Some(state("old")), release: false };
@@ -163,7 +163,7 @@ async fn review_recovers_a_retried_run_that_a_delayed_claim_has_taken() {
     store.apply("b", &[retry]).await.unwrap();
     write(&store, "a", claim(None)).await;
     let review = Poll { beat: true, again: true, ..room(9) };
-    assert_eq!(store.assign("a", &review).await.unwrap().polled.runs.len(), 1);
+    assert_eq!(store.poll("a", "", &review, &[]).await.unwrap().runs.len(), 1);
 }
 
 #[needs::postgres]
@@ -196,7 +196,7 @@ async fn mixed_batch_is_answered_in_order_within_two_transaction_ids() {
     writes.extend((0..100).map(|number| of(number.to_string(), enqueue.clone())));
     writes.extend((0..100).map(|number| of(format!("0~ffffffff/{number}"), enqueue.clone())));
     writes.push(of("unknown".into(), Change::Pause));
-    let answers = store.write("a", &writes).await.unwrap();
+    let answers = store.write("a", "", &writes).await.unwrap().answers;
     assert!(matches!(
         answers[..],
         [Answer::Ended(..), Answer::HoldsFrom(..), .., Answer::OtherRun]
@@ -296,7 +296,7 @@ async fn follow_ups_that_wait_for_a_cancel_do_not_deadlock() {
         };
         let calls = users.iter().map(async |user| user.batch_execute(follow_up).await.unwrap());
         tokio::join!(join_all(calls), commit);
-        store.assign("a", &room(0)).await.unwrap();
+        store.poll("a", "", &room(0), &[]).await.unwrap();
         let ready = "select count(*) from handover.tasks where stage = 'ready'";
         assert_eq!(server.number(ready).await, 1);
     }
@@ -329,14 +329,14 @@ async fn start_that_loses_to_a_retry_keeps_the_follow_up() {
 /// Runs each assigned task as a node does. A task without a parent enqueues two children.
 async fn work(store: &Postgres, me: &str, server: &Server) {
     let poll = Poll { beat: true, again: true, ..room(4) };
-    let runs = store.assign(me, &poll).await.unwrap().polled.runs;
+    let runs = store.poll(me, "", &poll, &[]).await.unwrap().runs;
     let started =
         "select count(*) from handover.tasks where stage = 'started' and limit_key = 'key'";
     assert!(runs.is_empty() || server.number(started).await <= 3, "the limit is exceeded");
     for (name, run, work) in runs {
         let send = async |name: &Name, run, change: Change| loop {
             let write = Write { name: name.clone(), run, change: change.clone() };
-            match store.write(me, &[write]).await.unwrap().remove(0) {
+            match store.write(me, "", &[write]).await.unwrap().answers.remove(0) {
                 Answer::Busy => tokio::time::sleep(Duration::from_millis(2)).await,
                 answer => return answer,
             }
@@ -403,7 +403,7 @@ async fn every_run_is_assigned_beside_an_old_snapshot() {
     server.execute("select handover.start(i::text, 'k') from generate_series(1, 8000) i").await;
     let (mut left, mut is_urgent_started) = (8001, false);
     while left > 0 {
-        let polled = store.assign("a", &Poll { beat: true, ..room(250) }).await.unwrap().polled;
+        let polled = store.poll("a", "", &Poll { beat: true, ..room(250) }, &[]).await.unwrap();
         assert!(!polled.runs.is_empty() || polled.next.is_some(), "{left} runs are stranded");
         left -= polled.runs.len();
         if left < 1000 && !std::mem::replace(&mut is_urgent_started, true) {

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use handover::Name;
-use handover::store::{Ledger, Status};
+use handover::store::{Store, Status};
 use handover_postgres::MIGRATIONS;
 use tokio_postgres::Client;
 
@@ -80,7 +80,7 @@ async fn migration_waits_for_an_open_transaction_without_stopping_other_starts()
         user.batch_execute("commit").await.unwrap();
     };
     let (store, ()) = tokio::join!(server.store(), meanwhile);
-    assert_eq!(store.assign("new", &room(99)).await.unwrap().polled.runs.len(), 21);
+    assert_eq!(store.poll("new", "", &room(99), &[]).await.unwrap().runs.len(), 21);
 }
 
 /// Such a transaction continues with the former text of its functions, until it looks up something new.

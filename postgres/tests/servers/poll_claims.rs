@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use handover::Epoch;
-use handover::store::{Ledger, Poll};
+use handover::store::{Store, Poll};
 use handover_postgres::Postgres;
 use tokio::time::sleep;
 
@@ -16,7 +16,7 @@ const STUCK: &str = "select count(*) from pg_stat_activity where wait_event = 'S
 
 /// The epoch of each run that a poll assigns.
 async fn claim_all(store: &Postgres, session: &str) -> Vec<Option<Epoch>> {
-    let assigned = store.assign_and_claim(session, "r1", &room(9), &[9]).await.unwrap();
+    let assigned = store.poll(session, "r1", &room(9), &[9]).await.unwrap();
     assigned.admitted.iter().map(|it| it.epoch).collect()
 }
 
@@ -77,7 +77,7 @@ async fn poll_that_locks_the_limits_waits_for_no_standby() {
     require_standby(&server, "gone").await;
     assert_eq!(claim_all(&store, "a").await, [None; 2]);
     let beat = Poll { beat: true, ..room(9) };
-    assert_eq!(store.assign("b", &beat).await.unwrap().polled.beats.len(), 2);
+    assert_eq!(store.poll("b", "", &beat, &[]).await.unwrap().beats.len(), 2);
 }
 
 #[needs::postgres]
@@ -118,7 +118,7 @@ async fn poll_names_the_evicted_session_that_had_claimed_a_run() {
     sleep(Duration::from_millis(5)).await;
     server.execute("select handover.start('t', 'k')").await;
     claim_all(&store, "a").await;
-    let assigned = store.assign("b", &Poll { evict: vec!["a".into()], ..room(9) }).await.unwrap();
+    let assigned = store.poll("b", "", &Poll { evict: vec!["a".into()], ..room(9) }, &[]).await.unwrap();
     assert_eq!(assigned.abandoned, [(handover::Name::new("t").unwrap(), "a".to_owned())]);
 }
 
@@ -132,6 +132,6 @@ async fn poll_names_the_run_that_an_assigned_run_has_replaced() {
     let name = handover::Name::new("t").unwrap();
     let cancelled = store.describe(&name).await.unwrap().unwrap().run;
     server.execute("select handover.start('t', 'k', again => true)").await;
-    let assigned = store.assign("a", &room(9)).await.unwrap();
-    assert_eq!((assigned.polled.runs.len(), assigned.replaced), (2, vec![(name, cancelled)]));
+    let assigned = store.poll("a", "", &room(9), &[]).await.unwrap();
+    assert_eq!((assigned.runs.len(), assigned.replaced), (2, vec![(name, cancelled)]));
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use handover::store::{Action, Filter, Ledger, Order, State};
+use handover::store::{Action, Filter, Store, Order, State};
 use handover::{Kind, Name};
 
 use crate::sql::room;
@@ -72,7 +72,7 @@ async fn large_table_is_listed_as_plain_sql_lists_it_and_recounted_after_a_comma
     let mut batch = filter(|it| (it.states, it.limit) = (vec![State::Waiting], 2000));
     let began = Instant::now();
     loop {
-        let applied = store.apply_all(&batch, &CANCEL).await.unwrap();
+        let applied = store.command_all(&batch, &CANCEL).await.unwrap();
         (left, batch.after) = (left - applied.changed, applied.last);
         if batch.after.is_none() {
             break;
@@ -92,9 +92,9 @@ async fn bulk_cancellation_skips_a_locked_run_and_leaves_many_descendants_to_pol
     server.execute(fill).await;
     user.batch_execute("begin; select handover.follow_up('7', 'k')").await.unwrap();
     let parents = filter(|it| (it.folded, it.limit) = (true, usize::MAX));
-    let applied = store.apply_all(&parents, &CANCEL).await.unwrap();
+    let applied = store.command_all(&parents, &CANCEL).await.unwrap();
     assert_eq!((applied.changed, applied.locked, applied.last), (99, 1, None));
-    store.assign("a", &room(0)).await.unwrap();
+    store.poll("a", "", &room(0), &[]).await.unwrap();
     let open = "select count(*) from handover.tasks where stage <> 'cancelled'";
     assert_eq!(server.number(open).await, 2);
 }

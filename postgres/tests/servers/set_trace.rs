@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use handover::Name;
-use handover::store::Ledger;
+use handover::store::Store;
 use handover::trace::TraceContext;
 use handover_postgres::{Postgres, Schema, Settings};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use handover::errors::SignalError;
 use handover::prelude::*;
-use handover::store::{Action, Command, Ledger};
+use handover::store::{Action, Command, Store};
 use handover::tasks::Name;
 use handover_postgres::{Error, signal};
 use uuid::Uuid;

@@ -23,7 +23,7 @@ pub(crate) async fn error_of(client: &Client, sql: &str) -> DbError {
 
 pub(crate) async fn write(store: &Postgres, session: &str, change: Change) -> Answer {
     let write = Write { name: Name::new("t").unwrap(), run: Uuid::max(), change };
-    store.write(session, &[write]).await.unwrap().remove(0)
+    store.write(session, "", &[write]).await.unwrap().answers.remove(0)
 }
 
 pub(crate) fn claim(over: Option<&str>) -> Change {
@@ -148,7 +148,7 @@ async fn an_open_transaction_of_a_user_delays_only_its_own_name() {
         change: claim(None),
     };
     let begun = Instant::now();
-    let answers = store.write("a", &(0..=200).map(of).collect::<Vec<_>>()).await.unwrap();
+    let answers = store.write("a", "", &(0..=200).map(of).collect::<Vec<_>>()).await.unwrap().answers;
     assert!(begun.elapsed() < Duration::from_secs(5), "a node waits no longer");
     assert!(
         matches!(answers[0], Answer::HoldsFrom(..))
@@ -156,7 +156,7 @@ async fn an_open_transaction_of_a_user_delays_only_its_own_name() {
     );
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(
-        store.poll("a", &room(1)).await.unwrap().next,
+        store.poll("a", "", &room(1), &[]).await.unwrap().next,
         Some(Duration::from_secs(1)),
         "no busy loop"
     );
@@ -172,9 +172,9 @@ async fn a_free_place_goes_to_a_kind_that_a_node_takes() {
     server.execute(start).await;
     let both =
         Poll { kinds: ["k", "other"].map(|kind| (Kind::new(kind).unwrap(), 9)).into(), ..room(9) };
-    assert_eq!(store.poll("a", &both).await.unwrap().runs.len(), 1);
+    assert_eq!(store.poll("a", "", &both, &[]).await.unwrap().runs.len(), 1);
     server.execute("select handover.cancel('1')").await;
-    assert_eq!(store.poll("a", &room(9)).await.unwrap().runs[0].0.as_str(), "3");
+    assert_eq!(store.poll("a", "", &room(9), &[]).await.unwrap().runs[0].0.as_str(), "3");
 }
 
 #[needs::postgres]
@@ -260,7 +260,7 @@ async fn bad_arguments_of_the_sql_function_are_refused_with_their_cause() {
         let refused = Error::from(refused.unwrap_err()).to_string();
         assert!(refused.contains(cause), "{arguments}: {refused}");
     }
-    assert_eq!(store.poll("a", &room(9)).await.unwrap().runs.len(), 1);
+    assert_eq!(store.poll("a", "", &room(9), &[]).await.unwrap().runs.len(), 1);
 }
 
 #[needs::postgres]
@@ -275,7 +275,7 @@ async fn nodes_that_poll_at_once_keep_a_limit() {
         .await;
     for _ in 0..20 {
         let one = room(1);
-        let polled = join_all(stores.iter().map(|store| store.poll("a", &one))).await;
+        let polled = join_all(stores.iter().map(|store| store.poll("a", "", &one, &[]))).await;
         assert_eq!(polled.into_iter().map(|it| it.unwrap().runs.len()).sum::<usize>(), 3);
         server
             .execute("select handover.cancel(name) from handover.tasks where stage = 'started'")
@@ -298,12 +298,12 @@ async fn a_backlog_that_cannot_start_does_not_slow_a_poll_down() {
     server.execute(&fill).await;
     println!("{backlog} enqueued in {:.1?}", begun.elapsed());
     let begun = Instant::now();
-    while store.poll("a", &room(10)).await.unwrap().next == Some(Duration::ZERO) {}
+    while store.poll("a", "", &room(10), &[]).await.unwrap().next == Some(Duration::ZERO) {}
     println!("the customer's backlog set aside in {:.1?}", begun.elapsed());
     let mut times = Vec::new();
     for _ in 0..51 {
         let begun = Instant::now();
-        assert_eq!(store.poll("a", &Poll { beat: true, ..room(10) }).await.unwrap().runs.len(), 10);
+        assert_eq!(store.poll("a", "", &Poll { beat: true, ..room(10) }, &[]).await.unwrap().runs.len(), 10);
         times.push(begun.elapsed());
     }
     times.sort();

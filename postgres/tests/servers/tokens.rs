@@ -79,7 +79,7 @@ async fn old_primary_is_refused_by_running_and_by_new_nodes() {
     assert!(take(&Postgres::connect(&url).await.unwrap(), "c", "d").await > later);
 
     new.kill();
-    let refused = running.poll("c", &room(0)).await.unwrap_err().to_string();
+    let refused = running.poll("c", "", &room(0), &[]).await.unwrap_err().to_string();
     assert!(
         refused.contains("old primary") && refused.contains("handover.restored()"),
         "{refused}"
@@ -120,7 +120,7 @@ async fn node_leaves_an_old_primary_that_keeps_answering() {
     let store = Postgres::connect(&url_of(&[old.port, new.port])).await.unwrap();
     let before = take(&store, "a", "b").await;
     new.execute("select pg_promote()").await;
-    let has_moved = async || store.poll("b", &room(0)).await.is_ok_and(|it| it.generation > 1);
+    let has_moved = async || store.poll("b", "", &room(0), &[]).await.is_ok_and(|it| it.generation > 1);
     until("the node polls the new primary", has_moved).await;
     assert!(take(&store, "a", "c").await > before);
     assert_eq!(new.number("select count(*) from handover.tasks where owner = 'c'").await, 1);

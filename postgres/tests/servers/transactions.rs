@@ -1,6 +1,6 @@
 //! Users' transactions beside each other, at each isolation level.
 
-use handover::store::{Action, Ledger, Store};
+use handover::store::{Action, Store};
 use handover_postgres::Postgres;
 use tokio_postgres::Client;
 
@@ -36,7 +36,7 @@ async fn refusal(client: &Client, sql: &str) -> String {
 }
 
 async fn poll(store: &Postgres) {
-    store.poll("a", &room(0)).await.unwrap();
+    store.poll("a", "", &room(0), &[]).await.unwrap();
 }
 
 #[needs::postgres]
@@ -156,7 +156,7 @@ async fn calls_for_different_tasks_do_not_abort_each_other_and_do_the_same_at_ea
         }
         a.batch_execute("commit").await.unwrap();
         b.batch_execute("commit").await.unwrap();
-        store.poll("other", &room(0)).await.unwrap();
+        store.poll("other", "", &room(0), &[]).await.unwrap();
         results.push(rows(&server, &who[0]).await);
     }
     assert_eq!(results[0], results[1]);
@@ -211,7 +211,7 @@ async fn child_in_a_fenced_transaction_gets_the_cancel_of_its_parent() {
     let child = format!("p~{}/c", tag.unwrap().get::<_, &str>(0));
     let step = begin(&server, LEVELS[0], &running(&server, &child).await).await;
     server.execute("select handover.cancel('p')").await;
-    let assigned = store.assign("a", &room(0)).await.unwrap();
+    let assigned = store.poll("a", "", &room(0), &[]).await.unwrap();
     let cancels = assigned.commands.iter().filter(|it| matches!(it.action, Action::Cancel { .. }));
     assert_eq!(Vec::from_iter(cancels.map(|it| it.name.as_str())), [child]);
     step.batch_execute("commit").await.unwrap();

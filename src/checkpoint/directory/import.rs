@@ -1,4 +1,4 @@
-//! Whether the directory's tasks have rows in a ledger (Rule 43).
+//! Whether the directory's tasks have rows in a store (Rule 43).
 
 use super::{DataDirectory, DirectoryError};
 use crate::rules::import::ImportStage;

@@ -47,8 +47,8 @@ impl Cx {
     ///
     /// # Errors
     /// The start of a child fails with a fatal error if `key` is not valid as a task name or has more
-    /// than 242 bytes. So it does with [`RunError::NoQueue`](crate::errors::RunError::NoQueue) or
-    /// `NoLedger` if the child [cannot be queued](Cx::child).
+    /// than 242 bytes. So it does with [`RunError::NoQueue`](crate::errors::RunError::NoQueue)
+    /// if the child [cannot be queued](Cx::child).
     ///
     /// ```
     /// # use handover::{Cx, Result, Task};

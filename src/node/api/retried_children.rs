@@ -1,7 +1,7 @@
 //! Keeps a retried child within the bound of a fan-out that has continued without it (Rule 29).
 //!
 //! The parent counts the child again, and the child waits until enough siblings have ended. With a
-//! ledger it waits in the store instead, where the bound is a concurrency limit.
+//! store it waits in the store instead, where the bound is a concurrency limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

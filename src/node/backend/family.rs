@@ -132,7 +132,7 @@ impl dyn Backend {
         Ok(open)
     }
 
-    /// Returns the failed runs under a prefix that have open descendants. A ledger finds its own.
+    /// Returns the failed runs under a prefix that have open descendants. A store finds its own.
     pub(crate) async fn failed_parents(&self, prefix: &str) -> Result<BTreeSet<Name>, RunError> {
         let registry = self.node().registry();
         let mut has_failures =
@@ -141,7 +141,7 @@ impl dyn Backend {
         if !has_failures {
             return Ok(BTreeSet::new());
         }
-        let queued = match self.commands_all_rows().await? {
+        let queued = match self.commands_all_rows() {
             true => Open::new(),
             false => self.open_in_backlog(prefix).await?,
         };

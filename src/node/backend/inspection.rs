@@ -31,8 +31,8 @@ pub(crate) trait Inspection: Backend {
 
     /// Whether [`command_all`](super::Operations::command_all) reaches every task that
     /// [has a row](Self::has_row): also one that a node has, and for a pause one that is queued.
-    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
-        Ok(false)
+    fn commands_all_rows(&self) -> bool {
+        false
     }
 
     /// Lists inactive tasks.

@@ -1,4 +1,4 @@
-//! Finds the run that a signal is for. Without a ledger, the signal goes to the run's inbox task.
+//! Finds the run that a signal is for. Without a store, the signal goes to the run's inbox task.
 
 use tokio::time::{Instant, sleep};
 

@@ -28,7 +28,7 @@ impl dyn Backend {
     ) -> Result<(), HandleError> {
         let mut changes = task.node.registry().changes_of(&task.name);
         self.cancel_family(task, command).await?;
-        // The tombstone of a ledger's run does not change if the row ends at once.
+        // The tombstone of a store's run does not change if the row ends at once.
         let will_restart = || {
             task.entry().is_some_and(|it| {
                 it.has_pending_undos() && (command == RunCommand::Cancel || !it.in_store)

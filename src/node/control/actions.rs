@@ -16,7 +16,6 @@ use crate::node::wire::{self, Wire};
 use crate::registry::{Entry, TaskEvent};
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::io::{Action, Event, Notice, Origin};
 use crate::rules::machine::OwnTask;
@@ -136,7 +135,7 @@ impl Control {
             Action::Reconcile { spec, epoch, branches, had_majority } => {
                 self.telemetry.tally.reconciling(&spec.name);
                 let config = self.machine.config();
-                // Until the switch, no ledger has chosen between the branches.
+                // Until the switch, no store has chosen between the branches.
                 let mode = if config.import.is_before_switch() {
                     crate::Mode::Available
                 } else {
@@ -350,10 +349,10 @@ impl Control {
         self.board.registry.set(name, claim, revision);
     }
 
-    /// Tells the offices which peers read their newer letters.
+    /// Tells the offices which peers' records have arrived, and which peers have no newer build.
     pub(crate) fn tell_offices_of_peers(&self) {
-        let peers = self.machine.members().support_by_peer(Feature::Serving);
-        self.board.offices.set_peers(peers.map(|(peer, serves)| (peer.clone(), serves)).collect());
+        let known = self.machine.members().iter().filter(|(_, peer)| peer.has_record());
+        self.board.offices.set_peers_with_record(known.map(|(peer, _)| peer.clone()).collect());
         self.board
             .tasks
             .context()

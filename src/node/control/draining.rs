@@ -32,7 +32,7 @@ pub(crate) struct Whereabouts {
     pub(crate) unsaved: BTreeSet<Name>,
     /// The names whose last commit its own disk has.
     pub(crate) stored: BTreeSet<Name>,
-    /// The names that need no node to keep them, as those whose last commit an external store has.
+    /// The names that need no node to keep them, as those whose last commit an store has.
     pub(crate) in_store: BTreeSet<Name>,
     /// The nodes that there is a link to, and that stay.
     pub(crate) linked: BTreeSet<NodeId>,

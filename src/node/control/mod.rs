@@ -114,7 +114,7 @@ pub(super) struct Control {
     pub(super) readiness: Readiness,
     pub(super) names: Registrations,
     pub(super) tokens: Tokens,
-    /// The external store, if the node has one.
+    /// The store, if the node has one.
     pub(super) external: Option<Stored>,
     /// See `NodeBuilder::without_store`.
     pub(super) has_left_store: bool,

@@ -1,4 +1,4 @@
-//! The control loop's part: exchanges the settings with peers, and without a ledger gives out the
+//! The control loop's part: exchanges the settings with peers, and without a store gives out the
 //! turns of rates.
 
 use std::collections::BTreeMap;
@@ -71,7 +71,7 @@ impl Control {
         self.spread_settings();
     }
 
-    /// Removes the pauses and rates that a ledger has now, so that no later import brings them back.
+    /// Removes the pauses and rates that a store has now, so that no later import brings them back.
     pub(super) fn remove_controls_of_nodes(&mut self) {
         for change in self.controls.of_nodes().changes() {
             let removal = match change {
@@ -158,7 +158,7 @@ impl Control {
         }
     }
 
-    /// The node that gives out the turns in a cluster without a ledger: the oldest reachable one.
+    /// The node that gives out the turns in a cluster without a store: the oldest reachable one.
     pub(super) fn pacing_node(&self) -> &SessionId {
         self.reachable_peers().next().map_or(&self.me, |oldest| oldest.min(&self.me))
     }

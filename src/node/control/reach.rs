@@ -2,23 +2,12 @@
 
 use super::Control;
 use crate::inspect::Unanswered;
-use crate::rules::compat::Feature;
 use crate::rules::ids::SessionId;
 
 impl Control {
     /// The peers that can be asked, the oldest first.
     pub(crate) fn reachable_peers(&self) -> impl Iterator<Item = &SessionId> {
         self.peers.sessions().filter(|session| self.reaches(session).is_ok())
-    }
-
-    /// The reachable peers whose release has a feature, the oldest first.
-    pub(crate) fn peers_with(&self, feature: Feature) -> impl Iterator<Item = &SessionId> {
-        self.peers.sessions().filter(move |session| self.reaches_with(session, feature))
-    }
-
-    pub(crate) fn reaches_with(&self, peer: &SessionId, feature: Feature) -> bool {
-        self.reaches(peer).is_ok()
-            && self.machine.record_of(peer).is_some_and(|it| it.supports(feature))
     }
 
     /// Whether another session can be asked.

@@ -16,7 +16,6 @@ use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::{Body, Tombstone};
 use crate::rules::claim::RunCommand;
-use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::io::Event;
@@ -54,10 +53,6 @@ impl ControlLoop for Control {
 
     fn reachable(&self) -> Vec<SessionId> {
         self.reachable_peers().chain([&self.me]).cloned().collect()
-    }
-
-    fn sessions_with(&self, feature: Feature) -> Vec<SessionId> {
-        self.peers_with(feature).chain([&self.me]).cloned().collect()
     }
 
     fn reaches(&self, session: &SessionId) -> Result<(), Unanswered> {

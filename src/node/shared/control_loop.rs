@@ -16,7 +16,6 @@ use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
 use crate::rules::archive::{Body, Tombstone};
 use crate::rules::claim::RunCommand;
-use crate::rules::compat::Feature;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
 use crate::rules::machine::Machine;
@@ -40,9 +39,6 @@ pub(crate) trait ControlLoop: Any {
 
     /// The peers that can be asked, and then this node.
     fn reachable(&self) -> Vec<SessionId>;
-
-    /// The reachable peers that support a feature, and then this node.
-    fn sessions_with(&self, feature: Feature) -> Vec<SessionId>;
 
     /// Whether another session can be asked.
     fn reaches(&self, session: &SessionId) -> Result<(), Unanswered>;

@@ -14,7 +14,7 @@ use crate::store::client::Client;
 #[derive(Debug, Default)]
 pub(crate) struct CurrentControls {
     controls: watch::Sender<Arc<Controls>>,
-    /// Their version in the ledger.
+    /// Their version in the store.
     version: AtomicU64,
     sources: Mutex<Sources>,
 }
@@ -40,7 +40,7 @@ impl CurrentControls {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// Reads the controls from the ledger. If a slow read overwrites a newer one, the version
+    /// Reads the controls from the store. If a slow read overwrites a newer one, the version
     /// differs from that of the next poll, which then reads again.
     pub(crate) async fn refresh(&self, client: &Client) -> Result<(), StoreError> {
         let (version, controls) = client.controls().await?;

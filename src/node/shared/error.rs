@@ -326,20 +326,6 @@ pub enum RunError {
         "the name's previous run has not undone its work yet: see `handover why`, then try again"
     )]
     Undoing,
-    /// The call needs a feature that a live node's release lacks. Nothing was started.
-    #[error(
-        "{feature} cannot be used while the node {node} runs an older release of handover: finish \
-         the deploy first"
-    )]
-    OlderNode {
-        /// The feature, such as "a follow-up".
-        feature: &'static str,
-        /// One of the nodes with an older release.
-        node: NodeId,
-    },
-    /// The call needs a feature that the store lacks. Nothing was started.
-    #[error("{0} needs a store that implements `store::Ledger`")]
-    NoLedger(&'static str),
 }
 
 /// The reason why `pause`, `resume`, `cancel`, `retry`, `dismiss` or `move_to` failed.

@@ -14,7 +14,6 @@ use super::local::LocalNode;
 use crate::inspect::{Happened, Unanswered};
 use crate::node::wire::Answer;
 use crate::node::wire::question::{Question, Reply};
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Name, RunId, SessionId};
 
 /// A node, or the store, gets this long to answer a question.
@@ -77,17 +76,6 @@ impl LocalNode {
         question: Question,
     ) -> Result<Vec<Reply>, NodeClosed> {
         let all = self.read(|control| control.reachable()).await?;
-        let questions: Vec<_> = all.into_iter().map(|to| (to, question.clone())).collect();
-        Ok(self.inquire_all(questions).await?.into_iter().flatten().collect())
-    }
-
-    /// Asks this node and the peers that have a feature. Omits those that do not answer.
-    pub(crate) async fn inquire_with(
-        &self,
-        feature: Feature,
-        question: Question,
-    ) -> Result<Vec<Reply>, NodeClosed> {
-        let all = self.read(move |control| control.sessions_with(feature)).await?;
         let questions: Vec<_> = all.into_iter().map(|to| (to, question.clone())).collect();
         Ok(self.inquire_all(questions).await?.into_iter().flatten().collect())
     }

@@ -18,7 +18,6 @@ use crate::clock::SharedClock;
 use crate::registry::Registry;
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
-use crate::rules::compat::Feature;
 use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
 use crate::rules::io::CallError;
 use crate::rules::message::Refusal;
@@ -160,15 +159,6 @@ impl LocalNode {
     /// How long the store keeps an ended run of a kind.
     pub(crate) fn retention_of(&self, kind: &Kind) -> Duration {
         retention(self.kinds.get(kind).and_then(|kind| kind.settings.retention))
-    }
-
-    /// A live node whose release lacks a feature.
-    pub(crate) async fn older_node(&self, feature: Feature) -> Result<Option<NodeId>, NodeClosed> {
-        #[cfg(any(test, feature = "testing"))]
-        if self.detached.is_some() {
-            return Ok(None);
-        }
-        self.read(move |control| control.machine().node_lacking(feature)).await
     }
 
     /// Waits until the registry has the runs of all data directories after a full restart. Cancel-safe.

@@ -74,8 +74,6 @@ pub(crate) enum Wish {
 pub(crate) enum NotGranted {
     /// This node does not know yet which names its peers hold.
     Joining,
-    /// This peer's release does not give way to a replacing registration.
-    OlderRelease(NodeId),
 }
 
 /// What has become of the names of one call. Whoever has stopped waiting for it, however late, holds nothing.

@@ -1,4 +1,4 @@
-//! Signals at the end of a run: with a ledger, with the nodes' queue, and with neither.
+//! Signals at the end of a run: with a store, with the nodes' queue, and with neither.
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;

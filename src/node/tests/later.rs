@@ -289,17 +289,11 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
                     StateData Ended EndedReply Desire Desired Vote Votes Found Restart AskRoster Roster Retired ArchiveOffer ArchivePull \
                     ArchivePage";
     for (today, first) in [
-        // `Restart` goes only to peers with `Feature::Restarts`, and the next two to those with `Feature::Rosters`.
-        // The last four go only to peers whose record says that they retire.
+        // `AskRoster` and `Roster` go only to peers with `Feature::Rosters`.
         (words(Message::deserialize), messages),
-        // "e" and "m" go only to peers whose record says that they inspect; tests/releases holds that.
-        // "d" and "w" go only to peers with `Feature::Deltas`.
         (words(Wire::deserialize), "c n v q a x h e m d w"),
-        // "l" and "s" go only to peers with `Feature::LockQueues`.
         (words(names::Message::deserialize), "h d q r w y p k l s"),
-        // "m" goes only to peers with `Feature::Serving`.
         (words(crate::post::Letter::deserialize), "p a t r v m"),
-        // All go only to peers with `Feature::Serving`.
         (words(crate::post::Purpose::deserialize), "k r c e f m"),
     ] {
         assert_eq!(

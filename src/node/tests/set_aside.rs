@@ -1,4 +1,4 @@
-//! A failed run that a forwarded signal replaces: with a ledger, with the nodes' queue, and with neither.
+//! A failed run that a forwarded signal replaces: with a store, with the nodes' queue, and with neither.
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Mutex;

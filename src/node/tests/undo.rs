@@ -1,4 +1,4 @@
-//! Flows that undo their work, with a ledger, with the nodes' queue, and with neither.
+//! Flows that undo their work, with a store, with the nodes' queue, and with neither.
 
 use std::sync::Mutex;
 

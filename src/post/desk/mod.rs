@@ -413,10 +413,6 @@ impl Desk {
         attachment.unwrap_or_default().attach(header, state);
     }
 
-    pub(crate) const fn excludes_older_node(&self, _: u64) -> bool {
-        false
-    }
-
     fn attachment(
         &self,
         papers: &Papers,

@@ -76,7 +76,6 @@ impl TaskLoop {
             only_port_refused: hold.arrival.follows_refusal,
             is_retry: self.past.retried.is_some(),
             conflict_timeout: hold.arrival.settles_in,
-            has_ledger: true,
         });
         let (mut input, mut suspect, mut health_rx) = (Input::Ready, None, client.watch_health());
         let mut has_stood_by = false;

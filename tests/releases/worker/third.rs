@@ -7,7 +7,8 @@ use anyhow::Context;
 use handover::controls::{Rate, Target};
 use handover::flow::{StepCx, StepError};
 use handover::prelude::*;
-use handover::store::{Action, Command, Ledger};
+// The trait with `apply` has another name in 0.5.0.
+use handover::store::*;
 use handover::tasks::TaskState;
 use handover_postgres::Postgres;
 use tokio::task::JoinSet;

@@ -181,7 +181,7 @@ impl Node {
         let until_unix_ms = Some(query.until_unix_ms.unwrap_or(u64::MAX).min(cursor.until_ms));
         let query =
             TaskQuery { until_unix_ms, sort: Sort::Name, descending: false, ..query.clone() };
-        let all_rows = self.backend().commands_all_rows().await?;
+        let all_rows = self.backend().commands_all_rows();
         if !all_rows {
             self.until_joined().await?;
         }

@@ -272,7 +272,7 @@ impl Names {
         refusals: &mut Vec<RegisterNameError>,
     ) -> Result<(), RegisterNameError> {
         let mut granted = answer.map_err(|refusal| match refusal {
-            NotGranted::Joining | NotGranted::OlderRelease(_) => RegisterNameError::NotReady,
+            NotGranted::Joining => RegisterNameError::NotReady,
         })?;
         if !granted.is_in(&self.directory) {
             // The scope was left, and joined again by others.

@@ -1,4 +1,4 @@
-//! Sets a failed run aside without a ledger, before a forwarder starts the name's next run (Rule 33).
+//! Sets a failed run aside without a store, before a forwarder starts the name's next run (Rule 33).
 
 use crate::node::backend::Backend;
 use crate::node::backend::retry::Found;

@@ -1,4 +1,4 @@
-//! Pause, resume and cancel of one task without a ledger.
+//! Pause, resume and cancel of one task without a store.
 //!
 //! The control thread's machine keeps the command (`core/src/machine/run/command.rs`), and the owner
 //! shows a pause as the phase of its claim. A task that is still queued can only be cancelled.
@@ -64,7 +64,7 @@ pub(crate) async fn command_in_gossip(
     command_result(answer)
 }
 
-/// Gives a command to a run that only the queue has, or a store without a ledger. Fails with
+/// Gives a command to a run that only the queue has. Fails with
 /// [`HandleError::Unknown`] if the run has started meanwhile.
 pub(crate) async fn command_inactive(
     backend: &dyn Backend,

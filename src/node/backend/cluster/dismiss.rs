@@ -38,9 +38,7 @@ pub(crate) async fn dismiss(backend: &dyn Backend, task: &TaskRef) -> Result<(),
     let dismissal =
         node.read(move |control| control.machine().dismissal_tombstone(entry.failure())).await?;
     let question = Question::Dismiss(Box::new(dismissal.ok_or(HandleError::Unknown)?));
-    let present = node.present().await?;
-    let questions = Vec::from_iter(present.iter().map(|to| (to.clone(), question.clone())));
-    let copies = node.inquire_all(questions).await?.into_iter().flatten().count();
+    let copies = node.inquire_reachable(question).await?.len();
     // Nodes that have missed the dismissal get it when they compare their archives.
     if copies < node.present().await?.len().min(2) {
         return Err(HandleError::TimedOut);

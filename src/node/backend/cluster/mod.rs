@@ -1,4 +1,4 @@
-//! What the nodes do among themselves, without a ledger. These are the defaults of [`Operations`] and
+//! What the nodes do among themselves, without a store. These are the defaults of [`Operations`] and
 //! [`Inspection`].
 
 pub(super) mod aside;

@@ -1,4 +1,4 @@
-//! Pauses of kinds and keys, and rates, without a ledger (Rule 34).
+//! Pauses of kinds and keys, and rates, without a store (Rule 34).
 //!
 //! Each node keeps all of them, also in its data directory, and merges those of its peers:
 //! `src/node/control/pauses.rs`.

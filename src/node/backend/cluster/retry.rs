@@ -1,4 +1,4 @@
-//! The retry of one failed task without a ledger. This node claims the run (Rule 12).
+//! The retry of one failed task without a store. This node claims the run (Rule 12).
 
 use std::collections::BTreeSet;
 

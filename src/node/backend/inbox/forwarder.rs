@@ -1,4 +1,4 @@
-//! Signals that outlast their run, without a ledger (Rule 33).
+//! Signals that outlast their run, without a store (Rule 33).
 //!
 //! All such signals of a name pass through one task, which puts them into the inbox of the name's
 //! run. It keeps each signal until that run has read it, and starts the next run for the rest.

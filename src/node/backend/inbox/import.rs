@@ -1,4 +1,4 @@
-//! Inboxes and forwarders move their signals into a ledger (Rule 43).
+//! Inboxes and forwarders move their signals into a store (Rule 43).
 
 use std::sync::Arc;
 

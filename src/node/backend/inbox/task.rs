@@ -170,7 +170,7 @@ impl Task for InboxTask {
     }
 }
 
-/// How far an inbox is with moving its signals into a ledger.
+/// How far an inbox is with moving its signals into a store.
 #[derive(PartialEq)]
 enum Import {
     NotDue,

@@ -307,8 +307,8 @@ impl Inspection for StoreBackend {
         }
     }
 
-    async fn commands_all_rows(&self) -> Result<bool, NodeClosed> {
-        Ok(true)
+    fn commands_all_rows(&self) -> bool {
+        true
     }
 
     async fn list(&self, filter: &Filter) -> Result<Listing, RunError> {

@@ -31,7 +31,7 @@ impl StoreBackend {
         let is_asked =
             |it: &SessionId| *it != node.session && owner.as_ref().is_none_or(|owner| owner == it);
         let fetch = async {
-            let peers = node.present().await.ok()?;
+            let peers = node.read(|it| it.reachable()).await.ok()?;
             let question = Question::Reveal(only.map(|row| row.name.clone()));
             let questions = peers.into_iter().filter(is_asked).map(|to| (to, question.clone()));
             node.inquire_all(Vec::from_iter(questions)).await.ok()?;

@@ -1,4 +1,4 @@
-//! The queue moves its tasks into a ledger (Rule 43).
+//! The queue moves its tasks into a store (Rule 43).
 
 use std::pin::pin;
 

@@ -178,7 +178,7 @@ impl Driver<'_> {
                 self.claims_review = Some(AbortOnDropHandle::new(review));
             }
             Output::CheckGrants => feeder.read(|it| it.runner.check_holds()).await?,
-            Output::AnnounceBeat { sent_at: sent, reachable, .. } => {
+            Output::AnnounceBeat { sent_at: sent, reachable } => {
                 client.saw(sent, reachable);
             }
         }
@@ -192,8 +192,6 @@ impl Feeder {
         let driver = Driver {
             feeder: &self,
             reconciler: Reconciler::new(Settings {
-                has_ledger: true,
-                versions_commands: true,
                 max_woken: MAX_WOKEN,
                 max_announced: rows::MAX_ANNOUNCED,
                 predecessors,

@@ -63,7 +63,7 @@ impl Control {
         Roll { nodes, deploy: deploy.reduce(|a, b| format!("{a}; {b}")), full, missed, twice }
     }
 
-    /// Counts the tasks that this node holds, and that no ledger counts. Each registered kind occurs.
+    /// Counts the tasks that this node holds, and that no store counts. Each registered kind occurs.
     pub(crate) fn count_own(&self) -> Vec<OwnCount> {
         let config = self.machine.config();
         let registered =

@@ -1,4 +1,4 @@
-//! Tasks that always run (Rule 49), in clusters without a store, with data directories, and with a ledger.
+//! Tasks that always run (Rule 49), in clusters without a store, with data directories, and with a store.
 
 mod builds;
 mod ends;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::store::{Ledger, Status};
+use crate::store::{Status, Store};
 
 async fn is_a_row(hotel: &Hotel) -> bool {
     let row = hotel.store.as_ref().unwrap().describe(&Name::new("room").unwrap()).await;

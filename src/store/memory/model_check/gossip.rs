@@ -207,7 +207,6 @@ impl World {
             claimant: Claimant::new(ClaimContext {
                 run: RUN,
                 conflict_timeout: FAILURE_TIMEOUT,
-                has_ledger: true,
                 ..terms
             }),
             is_fresh,

@@ -96,8 +96,6 @@ impl World {
         for at in 0..2 {
             let is_busy = matches!(start, Start::Quiet | Start::QuietWithKey);
             let settings = Settings {
-                has_ledger: true,
-                versions_commands: is_busy,
                 max_woken: MAX_WOKEN,
                 max_announced: if is_busy { 0 } else { MAX_ANNOUNCED },
                 predecessors: Vec::new(),

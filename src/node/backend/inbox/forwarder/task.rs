@@ -218,7 +218,7 @@ impl State {
             || self.letters.iter().any(|letter| letter.signal.id == id)
     }
 
-    /// Moves the letters into a ledger, if the name has its runs there (Rule 43). Returns whether it has.
+    /// Moves the letters into a store, if the name has its runs there (Rule 43). Returns whether it has.
     async fn import(
         &mut self,
         to: &ImportingBackend,

@@ -1,1 +1,0 @@
-pub(crate) use metrics::{Histogram, counter, gauge, histogram};
