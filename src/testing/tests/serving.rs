@@ -66,10 +66,6 @@ fn adding(when_saved: bool) -> Trial<Sum> {
     Trial::new(|_| Sum, when_saved).ask_after(MS, Call::Add(1)).ask_after(MS * 50, Call::Add(2))
 }
 
-fn read(run: &mut TestRun<Sum>) -> u64 {
-    run.ask::<_, (u64, EventPosition)>(Call::Read).unwrap().0
-}
-
 fn shown(updates: Vec<Update<u64>>) -> Vec<String> {
     let show = |update| match update {
         Update::Event { position, event } => format!("{}: {event}", position.number()),
