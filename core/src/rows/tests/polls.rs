@@ -33,7 +33,8 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let sessions = ["a", "b"].map(|it| (it.to_owned(), Liveness::Reachable)).into();
-        let settings = Settings { max_woken: 64, ..Settings::default() };
+        let settings =
+            Settings { max_woken: 64, max_announced: MAX_ANNOUNCED, ..Settings::default() };
         Self {
             reconciler: Reconciler::new(settings),
             cluster: ClusterSurvey { sessions, ..ClusterSurvey::default() },
