@@ -56,6 +56,7 @@ pub mod roster;
 pub mod rows;
 pub mod seeds;
 pub mod stored;
+pub mod suspects;
 pub mod time;
 pub mod timeline;
 pub mod timing;

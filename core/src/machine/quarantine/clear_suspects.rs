@@ -39,7 +39,10 @@ impl Machine {
         // A second poison task among the suspects would crash two more nodes, so a diskless node needs two peers.
         let is_safe = self.env.config.durable
             || self.env.staying_peer_count() >= usize::from(SUSPECT_THRESHOLD);
-        if poison_tasks.is_empty() || self.env.isolated_retries.queued.is_empty() || !is_safe {
+        if poison_tasks.is_empty()
+            || self.env.isolated_retries.turns.waiting_count() == 0
+            || !is_safe
+        {
             return;
         }
         // One unexplained crash means that there may be another poison task.
@@ -49,7 +52,7 @@ impl Machine {
                 .is_none_or(|owner| poison_tasks.iter().any(|by| owner.deaths.are_explained_by(by)))
         };
         if self.tasks.iter().all(is_explained) {
-            for name in self.env.isolated_retries.queued.clone() {
+            for name in Vec::from_iter(self.env.isolated_retries.turns.waiting().cloned()) {
                 self.update(&name, |task, env| task.clear_suspect(env, poison_tasks));
             }
         }
@@ -91,7 +94,7 @@ impl Task {
         } else {
             local.draft.clear_strikes(None);
         }
-        env.isolated_retries.queued.remove(&self.name);
+        env.isolated_retries.turns.dequeue(&self.name);
         self.publish(env);
     }
 }

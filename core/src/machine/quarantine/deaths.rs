@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::NodeId;
 use crate::lease::Epoch;
 use crate::limits;
+use crate::suspects::turn_duration;
 
 /// The number of deaths that makes a task a suspect.
 pub const SUSPECT_THRESHOLD: u8 = 2;
@@ -351,12 +352,13 @@ impl Deaths {
         let marked = || self.by_revision.iter().map(|mark| mark.lifetime_ms).max().unwrap_or(0);
         let last = max_lifetime(self.expected_lifetime_ms().unwrap_or_else(marked));
         let earlier = self.list.iter().map(|death| max_lifetime(death.lifetime_ms));
-        earlier.filter(|lived| *lived <= last * MAX_LIFETIME_RATIO).fold(last, Duration::max) * 2
+        let similar = earlier.filter(|lived| *lived <= last * MAX_LIFETIME_RATIO);
+        turn_duration(similar.fold(last, Duration::max))
     }
 
     /// An isolated retry does not begin if less time than this is left for it.
     pub fn min_retry_duration(&self) -> Duration {
-        max_lifetime(self.expected_lifetime_ms().unwrap_or_default()) * 2
+        turn_duration(max_lifetime(self.expected_lifetime_ms().unwrap_or_default()))
     }
 
     /// How long the task must have run before a commit shows that it is past its last crash, capped at `cap`. That is
@@ -366,7 +368,7 @@ impl Deaths {
         let marked = self.crashes_on_revision(revision).map_or(0, |mark| mark.lifetime_ms);
         let lived = self.expected_lifetime_ms().unwrap_or(0).max(marked);
         let time = if self.in_isolated_retry {
-            max_lifetime(lived) * 2
+            turn_duration(max_lifetime(lived))
         } else {
             max_lifetime(lived) * 5 / 4
         };

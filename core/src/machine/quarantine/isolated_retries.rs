@@ -11,9 +11,11 @@ use crate::machine::activity::Activity;
 use crate::machine::local::{Local, Purpose};
 use crate::machine::phases::StoppedPhase;
 use crate::machine::task::Task;
+use crate::machine::tasks::Tasks;
 use crate::machine::{Env, Machine};
 use crate::members::Peer;
 use crate::record::NodeState;
+use crate::suspects::{Isolation, SuspectTurns};
 use crate::time::Time;
 
 /// When a run's total of deaths reaches this number, or doubles from it, a warning names the worst-hit tasks.
@@ -26,14 +28,12 @@ pub(crate) struct IsolatedRetries {
     /// The task that each peer is retrying in isolation, or was retrying when it died, with the number of its claim.
     pub(super) on_peers: BTreeMap<SessionId, (u64, Name)>,
     pub(super) is_next_due: bool,
-    /// The task in the isolated retry on this node, as of the last tick.
-    pub(super) current_task: Option<Name>,
+    /// The suspects that are parked here until their isolated retry, and the one in its retry as of the last tick.
+    pub(super) turns: SuspectTurns<Name>,
     /// When the suspect that started last is expected to crash this process. `None` if no other may overlap with it.
     pub(super) expected_crash_at: Option<Time>,
     /// Suspects that started during another task's isolated retry, each with the time at which its own retry begins.
     pub(super) early_starters: VecDeque<(Name, Time)>,
-    /// The suspects that are parked here until their isolated retry.
-    pub(super) queued: BTreeSet<Name>,
     /// Quarantined tasks on any node, and when this node learned of each. Some may have resumed since.
     pub(super) quarantined_at: BTreeMap<Name, Time>,
     /// This is the last node, and the log has said that suspects wait for another one.
@@ -59,12 +59,18 @@ impl IsolatedRetries {
     }
 
     pub(super) fn begin(&mut self, name: &Name, expected: Option<Time>) {
-        (self.current_task, self.expected_crash_at) = (Some(name.clone()), expected);
+        self.turns.finish_all();
+        self.turns.start(name.clone(), Isolation::Alone);
+        self.expected_crash_at = expected;
+    }
+
+    pub(super) fn current_task(&self) -> Option<&Name> {
+        self.turns.running().next()
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.on_peers.len() + self.queued.len() + self.early_starters.len()
+        self.on_peers.len() + self.turns.waiting_count() + self.early_starters.len()
     }
 
     /// Forgets a claim that has left gossip. Its task may have gone to sleep in the store during its isolated retry.
@@ -82,6 +88,11 @@ impl IsolatedRetries {
 /// Whether a task's code may be running in this phase. Gossip can lag behind the start.
 pub(super) const fn may_be_running(phase: &Phase) -> bool {
     matches!(phase, Phase::Claimed | Phase::Incoming { .. } | Phase::Recovering | Phase::Running)
+}
+
+/// The longest time that a suspect of this node has run before a crash.
+pub(super) fn longest_lifetime_ms(tasks: &Tasks, name: &Name) -> Option<u64> {
+    tasks.local(name).map(|local| local.draft.deaths.longest_lifetime_ms())
 }
 
 /// Formats the crash count for operators. After an earlier quarantine, only the crashes since then are counted.
@@ -175,7 +186,7 @@ impl Task {
     /// Checks a starting task's total of deaths: a task may advance a few steps in each process and still crash it.
     pub(super) fn check_total_deaths(&mut self, env: &mut Env) {
         // This start may make the current isolated retry unnecessary, so evaluate that task again.
-        env.scheduler.dirty.extend(env.isolated_retries.current_task.clone());
+        env.scheduler.dirty.extend(env.isolated_retries.current_task().cloned());
         let all = self.local.as_deref().map_or(0, |local| local.draft.deaths.total());
         // Warn only when the total doubles. This limits warnings without any record of those by earlier processes.
         if all.is_multiple_of(DEATHS_BEFORE_WARNING)
@@ -295,12 +306,14 @@ impl Machine {
         self.review_suspects();
         self.pass_isolated_retry_on();
         if !self.has_isolated_retry() {
-            self.env.isolated_retries.current_task = None;
+            self.env.isolated_retries.turns.finish_all();
         }
-        if self.env.isolated_retries.queued.is_empty() || self.env.status.state != NodeState::Up {
+        if self.env.isolated_retries.turns.waiting_count() == 0
+            || self.env.status.state != NodeState::Up
+        {
             return;
         }
-        if self.env.isolated_retries.current_task.is_some()
+        if self.env.isolated_retries.current_task().is_some()
             || !self.env.isolated_retries.early_starters.is_empty()
         {
             return self.overlap_retries();
@@ -311,9 +324,9 @@ impl Machine {
             != std::mem::replace(&mut self.env.isolated_retries.has_warned_of_wait, is_blocked)
             && is_blocked
         {
-            let names = self.env.isolated_retries.queued.iter().take(3).map(Name::as_str);
+            let names = self.env.isolated_retries.turns.waiting().take(3).map(Name::as_str);
             let names = names.collect::<Vec<_>>().join(", ");
-            let more = match self.env.isolated_retries.queued.len().saturating_sub(3) {
+            let more = match self.env.isolated_retries.turns.waiting_count().saturating_sub(3) {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
@@ -326,36 +339,32 @@ impl Machine {
         if !may_begin || !self.tasks.locals().all(|task| self.env.is_state_safe(task)) {
             return;
         }
-        while let Some(name) = self.next_suspect() {
-            self.env.isolated_retries.queued.remove(&name);
+        let now = self.env.now.at;
+        while let Some((name, _)) = self
+            .env
+            .isolated_retries
+            .turns
+            .pop_due(now, |name| longest_lifetime_ms(&self.tasks, name))
+        {
             if self.update(&name, |task, env| task.start_suspect(env, Purpose::IsolatedRetry)) {
                 let lifetime =
                     self.tasks.local(&name).map(|task| task.draft.deaths.expected_lifetime());
-                let expected = lifetime.map(|lifetime| self.env.now.at + lifetime);
+                let expected = lifetime.map(|lifetime| now + lifetime);
                 return self.env.isolated_retries.begin(&name, expected);
             }
         }
     }
 
-    /// Picks the suspect with the shortest lifetime, so that a fast poison task is found before the long retries.
-    pub(super) fn next_suspect(&self) -> Option<Name> {
-        let lived = |name: &&Name| {
-            self.tasks.local(name).map(|task| task.draft.deaths.longest_lifetime_ms())
-        };
-        self.env.isolated_retries.queued.iter().min_by_key(lived).cloned()
-    }
-
     pub(super) fn end_current_retry(&mut self) {
         if let Some(name) =
-            self.env.isolated_retries.current_task.clone().filter(|_| self.has_isolated_retry())
+            self.env.isolated_retries.current_task().cloned().filter(|_| self.has_isolated_retry())
         {
             self.update(&name, Task::end_isolated_retry);
         }
     }
 
     fn has_isolated_retry(&self) -> bool {
-        let mine =
-            self.env.isolated_retries.current_task.as_ref().and_then(|name| self.tasks.local(name));
+        let mine = self.env.isolated_retries.current_task().and_then(|name| self.tasks.local(name));
         mine.is_some_and(|local| {
             local.draft.deaths.is_in_isolated_retry() && local.phase().holds_name()
         })
@@ -398,7 +407,7 @@ impl Env {
 
     /// Queues a suspect for its isolated retry. The alarm checks whether it is still a suspect.
     pub(super) fn queue_for_retry(&mut self, name: &Name) {
-        self.isolated_retries.queued.insert(name.clone());
+        self.isolated_retries.turns.enqueue(name.clone(), Isolation::Alone, self.now.at);
         self.set_alarm_in(name, self.config.timing.silence_floor);
     }
 

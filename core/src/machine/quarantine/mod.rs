@@ -4,6 +4,7 @@
 //! suspect, and gets an *isolated retry*: a node tests one suspect at a time (`isolated_retries.rs`, `overlap.rs`), for
 //! a limited time (`isolation_limit.rs`). If the process crashes then, the task is quarantined, and the other suspects
 //! resume (`clear_suspects.rs`). `deaths.rs` has these states (`CrashStatus`) and a claim's crash record (`Deaths`).
+//! `crate::suspects` decides whose turn is next, and how long it lasts.
 //!
 //! Start at `Task::isolate_if_needed`. The rule's state is private to this folder.
 //!
@@ -107,7 +108,7 @@ impl Task {
 
     /// Removes the task from the retry queue. A suspect that starts normally needs no retry until its next crash.
     pub(super) fn dequeue_suspect(&mut self, env: &mut Env, purpose: Purpose) {
-        env.isolated_retries.queued.remove(&self.name);
+        env.isolated_retries.turns.dequeue(&self.name);
         if purpose == Purpose::Run && self.is_suspect(env) {
             self.edit_local(|local| local.draft.deaths.waive_retry(local.draft.epoch.next()));
             self.publish(env);

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::isolated_retries::longest_lifetime_ms;
 use crate::ids::Name;
 use crate::machine::activity::Activity;
 use crate::machine::local::Purpose;
@@ -20,7 +21,8 @@ impl Machine {
     /// Starts the next suspect during the present isolated retry, if the waiting suspects would run out of time.
     pub(super) fn overlap_retries(&mut self) {
         let Some(previous) = self.env.isolated_retries.expected_crash_at else { return };
-        let Some(name) = self.next_suspect() else { return };
+        let lifetime = |name: &Name| longest_lifetime_ms(&self.tasks, name);
+        let Some(name) = self.env.isolated_retries.turns.first(lifetime).cloned() else { return };
         let Some(task) = self.tasks.get(&name) else { return };
         let (Some(local), Some(deadline)) = (task.local.as_deref(), task.blame.retry_deadline)
         else {
@@ -29,7 +31,8 @@ impl Machine {
         let (now, deaths) = (self.env.now.at, &local.draft.deaths);
         let (lifetime, last_start) =
             (deaths.expected_lifetime(), deadline.back(deaths.min_retry_duration()));
-        let waiting = u32::try_from(self.env.isolated_retries.queued.len()).unwrap_or(u32::MAX);
+        let waiting =
+            u32::try_from(self.env.isolated_retries.turns.waiting_count()).unwrap_or(u32::MAX);
         let share = last_start.since(previous.back(lifetime)) / waiting.saturating_add(1);
         let spacing = share.max(lifetime / 3).max(MIN_CRASH_SPACING);
         let expected = now + lifetime;
@@ -40,7 +43,7 @@ impl Machine {
         if turn <= now {
             return self.end_current_retry();
         }
-        self.env.isolated_retries.queued.remove(&name);
+        self.env.isolated_retries.turns.dequeue(&name);
         if self.update(&name, |task, env| task.start_suspect(env, Purpose::Run)) {
             self.env.isolated_retries.expected_crash_at = Some(expected);
             self.env.isolated_retries.early_starters.push_back((name, turn));

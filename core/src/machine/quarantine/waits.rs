@@ -41,7 +41,7 @@ impl Task {
         self.blame.retry_deadline = None;
         // A message may cause the crash, and the retry at the task's start got none. So retry in isolation on waking.
         let begins_retry = self.needs_retry_when_awake()
-            && env.isolated_retries.current_task.is_none()
+            && env.isolated_retries.current_task().is_none()
             && env.may_begin_isolated_retry();
         if begins_retry {
             self.edit_local(|local| local.set_isolated_retry(true));
