@@ -312,7 +312,8 @@ pub struct Header {
     pub declared: Option<DeclaredMark>,
 }
 
-/// Ignores the fields that older releases drop, so that a copy which such a release has stored still equals the original.
+/// Ignores the fields that older releases drop, so that a copy which such a release has stored still equals the
+/// original.
 impl PartialEq for Header {
     fn eq(&self, other: &Self) -> bool {
         let Self {

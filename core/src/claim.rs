@@ -638,8 +638,8 @@ pub enum RunCommand {
     /// End the run. This overrides every pause and resume.
     #[serde(rename = "c")]
     Cancel,
-    /// Undo the run's work, and then end it. This command and the next two have no codes of their own, and are encoded as
-    /// `Run` or `Cancel`: see [`crate::undo`].
+    /// Undo the run's work, and then end it. This command and the next two have no codes of their own, and are encoded
+    /// as `Run` or `Cancel`: see [`crate::undo`].
     #[serde(skip)]
     Undo,
     /// Like `Undo`, after an operator has resumed an undo that had failed.

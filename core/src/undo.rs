@@ -1,7 +1,7 @@
 //! How a run's undo shows in its checkpoints, its error and its commands (Rule 39).
 //!
-//! The undo has no fields of its own, on disk or on the wire. It is encoded in the state version, the error text and the
-//! command's version.
+//! The undo has no fields of its own, on disk or on the wire. It is encoded in the state version, the error text and
+//! the command's version.
 
 use std::sync::Arc;
 

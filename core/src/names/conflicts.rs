@@ -1,6 +1,6 @@
 //! Keeps the `NameIndex` in step with the tables, and resolves conflicts between the holders of one name (Rule 27).
-//! `Record::precedence` gives the winner. Among plain registrations, a resolver can overrule it. A loser asks the winner
-//! to confirm before releasing, unless it was replaced. For a lock's holder, see `locks.rs`.
+//! `Record::precedence` gives the winner. Among plain registrations, a resolver can overrule it. A loser asks the
+//! winner to confirm before releasing, unless it was replaced. For a lock's holder, see `locks.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -140,8 +140,8 @@ impl<'de> Deserialize<'de> for Meta {
 }
 
 impl Record {
-    /// The key that sorts the holders of a name, the winner first: the latest lock or replacing registration, and without
-    /// one the earliest plain one. In a tie, the older session wins.
+    /// The key that sorts the holders of a name, the winner first: the latest lock or replacing registration, and
+    /// without one the earliest plain one. In a tie, the older session wins.
     pub(super) fn precedence(&self) -> (bool, u64, &SessionId) {
         let (is_plain, rank) = match self.kind {
             Kind::Plain => (true, self.registered_at),

@@ -26,8 +26,8 @@ impl Task {
             && self.unreadable_by(spec).is_none_or(|by| !by.contains(node.revision()))
     }
 
-    /// Whether this process remembers that it could not read a run. `Claim::unreadable_by` is not enough: an owner whose
-    /// claim lacks that list would offer the run here again and again.
+    /// Whether this process remembers that it could not read a run. `Claim::unreadable_by` is not enough: an owner
+    /// whose claim lacks that list would offer the run here again and again.
     pub(crate) fn has_failed_to_read(&self, spec: &Spec) -> bool {
         let here = self.rare.unreadable_run.as_deref();
         here.is_some_and(|(run, seen_version)| {
