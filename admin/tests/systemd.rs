@@ -5,10 +5,12 @@
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::{self, Command};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use handover::{Cx, Mode, Node, NodeBuilder, Result, Step, Strategy, Task, Timing};
+use handover::placement::Strategy;
+use handover::{Cx, Mode, Node, NodeBuilder, Result, Step, Task, Timing};
 use handover_admin::systemd::{self, Notifier};
 use observer::cluster_name;
 use tempfile::TempDir;
@@ -307,7 +309,10 @@ fn abstract_socket(_: &str) -> UnixDatagram {
 
 /// Runs the service after these assignments of a shell, and returns what it prints and tells.
 fn service_with(name: &str, variables: &str) -> (String, Vec<String>) {
-    let name = format!("handover-test-{}-{name}", process::id());
+    // Another test's child can hold a socket between its fork and its exec, so no name is used twice.
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    let call = CALLS.fetch_add(1, Ordering::Relaxed);
+    let name = format!("handover-test-{}-{name}-{call}", process::id());
     let socket = abstract_socket(&name);
     let mut shell = Command::new("sh");
     shell.env_clear().env("NOTIFY_SOCKET", format!("@{name}")).arg("-c");
