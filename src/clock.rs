@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use crate::rules::io::Now;
+use crate::rules::interface::Now;
 #[doc(inline)]
 pub use crate::rules::time::Time;
 

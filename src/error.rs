@@ -200,7 +200,7 @@ impl Error {
         self.class == Class::Stuck
     }
 
-    /// Returns whether this is the error with which [`RunCx::checkpoint`](crate::RunCx::checkpoint)
+    /// Returns whether this is the error with which [`RunCx::checkpoint`](crate::tasks::RunCx::checkpoint)
     /// or [another wait](crate::Cx#waits-in-a-drain) reports that the task must move or stop.
     pub fn is_moved(&self) -> bool {
         self.class == Class::Moved
@@ -291,7 +291,10 @@ mod tests {
     #[test]
     fn text_for_the_log_cannot_reorder_or_break_its_line() {
         assert_eq!(one_line("ü\u{202e}\u{2028}\n"), r"ü\u{202e}\u{2028}\n");
-        assert_eq!(format!("{:?}", crate::Name::new("a\u{202e}").unwrap()), r"a\u{202e}");
+        assert_eq!(
+            format!("{:?}", crate::rules::ids::Name::new("a\u{202e}").unwrap()),
+            r"a\u{202e}"
+        );
     }
 
     #[derive(Debug, thiserror::Error)]

@@ -111,7 +111,7 @@
 //!
 //! # Names and locks need no task
 //!
-//! Use [`Names`] to find a connected user, elect a leader or publish to a group. A
+//! Use [`Names`](names::Names) to find a connected user, elect a leader or publish to a group. A
 //! name or a lock ends with its node.
 //!
 //! ```
@@ -161,6 +161,7 @@ pub mod actor;
     allow(dead_code, reason = "what is on disk needs the rest of it")
 )]
 pub(crate) mod checkpoint;
+#[doc(hidden)]
 pub mod clock;
 mod codec;
 mod error;
@@ -172,11 +173,11 @@ pub(crate) mod gossip;
 pub mod inspect;
 pub(crate) mod key;
 pub(crate) mod link;
+mod messaging;
 mod msgpack;
 mod mutex;
 pub mod net;
 mod node;
-mod post;
 mod public;
 mod rate;
 mod registry;
@@ -209,28 +210,3 @@ pub use self::rules::{mode::Mode, timing::Timing};
 #[doc(inline)]
 pub use self::store::Enqueue;
 pub use self::task::{Cx, Retry, Step, Task};
-
-// Released paths. They compile for ever, and the documentation shows each item in its module
-// instead. The comparison of APIs sets `api_check`, because it ignores hidden paths.
-#[cfg_attr(not(api_check), doc(hidden))]
-#[doc(no_inline)]
-pub use self::{
-    clock::{Clock, SharedClock, SystemClock, Time},
-    errors::{
-        ChildError, DecodeError, DirectoryError, EncodeError, HandleError, InvalidName,
-        InvalidNodes, InvalidTiming, LeaveError, LockError, MailError, NodeClosed, NodeError,
-        OutputError, RegisterError, RegisterNameError, RunError, SecretTooShort, StartError,
-    },
-    events::{Cause, CutStep, Events, Gone, Happenings, NodeEvent, StartReason, TaskEvent, Watch},
-    names::{Consent, Held, Message, Names, Process, Registered, Registration, Request},
-    net::{Datagrams, InvalidLimit, Listener, Network, NetworkLimits, Stream, SystemNetwork},
-    nodes::{
-        Executor, Keyring, KindStatus, NodeId, NodeOrder, NodeState, Pace, PeerStatus, RunningTask,
-        SessionId, Status, Trigger, WeakNode,
-    },
-    placement::{Candidate, Chooser, Label, Nodes, Rebalancing, Strategy},
-    tasks::{
-        AnyTask, Branch, Entry, Epoch, Fence, Job, Kind, Name, OnLostState, Progress, Reconciled,
-        Run, RunCx, RunId, Running, TaskState, Tracked, Value, assert_resumable, decode, encode,
-    },
-};

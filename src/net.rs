@@ -16,6 +16,7 @@ use crate::rules::backoff::Backoff;
 
 /// Opens a node's sockets.
 #[async_trait]
+#[doc(hidden)]
 pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Binds a datagram socket.
     ///
@@ -68,6 +69,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
 
 /// A bound datagram socket.
 #[async_trait]
+#[doc(hidden)]
 pub trait Datagrams: fmt::Debug + Send + Sync + 'static {
     /// Sends one datagram, without waiting for the peer.
     ///
@@ -91,6 +93,7 @@ pub trait Datagrams: fmt::Debug + Send + Sync + 'static {
 
 /// A listening socket.
 #[async_trait]
+#[doc(hidden)]
 pub trait Listener: fmt::Debug + Send + Sync + 'static {
     /// Accepts one connection. Cancel-safe.
     ///
@@ -106,6 +109,7 @@ pub trait Listener: fmt::Debug + Send + Sync + 'static {
 }
 
 /// A bidirectional byte stream. It must send written bytes without waiting for a flush.
+#[doc(hidden)]
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for S {}
@@ -221,6 +225,7 @@ impl NetworkLimits {
 
 /// The operating system's UDP and TCP sockets.
 #[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
 pub struct SystemNetwork;
 
 /// Gossip bursts would overflow the usual 208 KiB; the system may grant less.

@@ -44,9 +44,9 @@ pub mod tasks {
 /// - A drain takes longer. `docs/operations/sizing.md` says how much time to allow.
 pub mod nodes {
     pub use crate::key::Keyring;
-    pub use crate::node::{
-        Executor, KindStatus, NodeOrder, PeerStatus, RunningTask, Status, Trigger, WeakNode,
-    };
+    #[doc(hidden)]
+    pub use crate::node::{Executor, NodeOrder};
+    pub use crate::node::{KindStatus, PeerStatus, RunningTask, Status, Trigger, WeakNode};
     #[doc(inline)]
     pub use crate::rules::{
         ids::{NodeId, SessionId},
@@ -58,8 +58,8 @@ pub mod nodes {
 /// Names, groups, processes and locks: registrations that end with their node. Start at
 /// [`Names`](crate::names::Names).
 pub mod names {
+    pub use crate::messaging::{Message, Request};
     pub use crate::node::{Held, Names, Process, Registration};
-    pub use crate::post::{Message, Request};
     pub use crate::registry::{Holders, Registered};
     #[doc(inline)]
     pub use crate::rules::names::Consent;
@@ -208,12 +208,14 @@ pub mod controls {
 /// at risk. `warn` needs attention, but not urgently. `info` describes deploys and failures, and
 /// `debug` is for troubleshooting.
 pub mod events {
-    pub use crate::node::{Events, Happenings, NodeEvent, Subscribing, Subscription, Update};
-    pub use crate::post::EventPosition;
+    pub use crate::messaging::EventPosition;
+    #[doc(hidden)]
+    pub use crate::node::Happenings;
+    pub use crate::node::{Events, NodeEvent, Subscribing, Subscription, Update};
     pub use crate::registry::{TaskEvent, Watch};
     #[doc(inline)]
     pub use crate::rules::{
-        io::{Cause, CutStep, Gone},
+        interface::{Cause, CutStep, Gone},
         reason::StartReason,
     };
 }
@@ -222,11 +224,11 @@ pub mod events {
 pub mod errors {
     pub use crate::checkpoint::directory::DirectoryError;
     pub use crate::key::SecretTooShort;
+    pub use crate::messaging::InvalidPosition;
     pub use crate::node::{
         ChildError, ControlError, HandleError, LeaveError, LockError, MailError, NodeClosed,
         NodeError, OutputError, RegisterNameError, RunError, SignalError, StartError,
     };
-    pub use crate::post::InvalidPosition;
     #[doc(inline)]
     pub use crate::rules::{
         ids::InvalidName, nodes::InvalidNodes, rates::InvalidRate, timing::InvalidTiming,

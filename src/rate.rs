@@ -101,12 +101,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps what others can repeat at will from flooding the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seldom {
+pub(crate) struct LogThrottle {
     spoke: Option<Time>,
     silent: u64,
 }
 
-impl Seldom {
+impl LogThrottle {
     /// Whether it is worth a line now: how often it has happened since the last line without one.
     pub(crate) fn speak(&mut self, now: Time) -> Option<u64> {
         if self.spoke.is_some_and(|spoke| now.since(spoke) < LOG_INTERVAL) {
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn what_is_repeated_is_told_seldom_and_then_how_often_it_was() {
-        let mut seldom = Seldom::default();
+        let mut seldom = LogThrottle::default();
         let told: Vec<u64> = (0..25_000).filter_map(|ms| seldom.speak(start() + MS * ms)).collect();
         assert_eq!(told, [0, 9_999, 9_999]);
     }

@@ -100,12 +100,12 @@ pub(crate) fn round_trip<T: Serialize + DeserializeOwned, const N: usize>(
     file: &str,
     record: impl FnOnce() -> [(&'static str, T); N],
 ) -> [T; N] {
-    let write = |value: &T| crate::encode(value).unwrap();
+    let write = |value: &T| crate::tasks::encode(value).unwrap();
     let today = || record().iter().map(|(name, value)| ((*name).into(), write(value))).collect();
     let items: [_; N] = recorded(file, today).try_into().unwrap();
-    survives(file, |damaged| drop(crate::decode::<T>(damaged)));
+    survives(file, |damaged| drop(crate::tasks::decode::<T>(damaged)));
     items.map(|(name, bytes)| {
-        let value = crate::decode(&bytes).unwrap();
+        let value = crate::tasks::decode(&bytes).unwrap();
         assert_eq!(
             write(&value).escape_ascii().to_string(),
             bytes.escape_ascii().to_string(),
@@ -198,7 +198,7 @@ pub(crate) fn quiet_tombstone() -> Tombstone {
         retention: Duration::from_secs(60),
         checkpointed: false,
         pinned: false,
-        in_ledger: true,
+        in_store: true,
         is_closed_actor: false,
         is_resolved: false,
         was_quiet: true,

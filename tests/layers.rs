@@ -12,12 +12,13 @@ use self::source::{Crate, File};
 static LIBRARY: LazyLock<Crate> = LazyLock::new(Crate::library);
 
 /// From the top. Imports point down, and every other module of `src` is below all of these.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "testing",
     "actor",
     "flow",
     "node/startup",
     "node/api",
+    "node/messaging",
     "node/backend",
     "node/control",
     "node/shared",
@@ -25,7 +26,7 @@ const LAYERS: [&str; 17] = [
     "inspect",
     "task",
     "registry",
-    "post",
+    "messaging",
     "store",
     "checkpoint",
     "gossip",
@@ -33,7 +34,7 @@ const LAYERS: [&str; 17] = [
 ];
 
 /// These run on the caller's runtime, and reach `node/control` only through `node/shared`.
-const CALLERS: [&str; 2] = ["node/api", "node/backend"];
+const CALLERS: [&str; 3] = ["node/api", "node/messaging", "node/backend"];
 
 /// The files that only re-export, and so name every layer.
 const FRONTS: [&str; 3] = ["lib.rs", "public.rs", "node/mod.rs"];
@@ -43,21 +44,22 @@ const HOMES: [(&str, &[&str]); 2] =
     [("Control", &["node/control/"]), ("Node", &["node/api/", "node/startup/"])];
 
 /// The ways to ask whether a node has a store, or whether a task is in it.
-const STORE_QUESTIONS: [&[&str]; 6] = [
+const STORE_QUESTIONS: [&[&str]; 5] = [
     &["has_store"],
-    &["uses_ledger"],
-    &["is_in_ledger"],
-    &[".", "ledger"],
-    &[".", "external"],
+    &["uses_store"],
+    &["is_listed_by_store"],
+    &[".", "store_driver"],
     &[".", "in_store"],
 ];
 
 /// The parts of `node` that may ask, and why. All others call a method of `Backend`.
-const MAY_ASK: [(&str, &str); 6] = [
+const MAY_ASK: [(&str, &str); 8] = [
     ("node/startup/", "builds the store's client"),
     ("node/backend/", "gives the answer"),
+    ("node/messaging/", "looks for the events and answers of a task that no node has"),
     ("node/shared/records.rs", "defines which tasks the store lists, for both threads"),
-    ("node/control/external/", "polls and writes the store, on the control thread"),
+    ("node/control/store/", "polls and writes the store, on the control thread"),
+    ("node/control/requests.rs", "sends no peer a tombstone that only caches a row"),
     ("node/control/pauses.rs", "must not obey the peers' pauses over those of the store"),
     ("node/control/inspect/", "omits the tasks that the store lists, and names the store in `why`"),
 ];
@@ -70,7 +72,9 @@ fn layer(path: &[String]) -> String {
 
 fn may_import(from: &str, to: &str) -> bool {
     let depth = |layer| LAYERS.iter().position(|it| *it == layer).unwrap_or(LAYERS.len());
-    depth(from) <= depth(to) && !(CALLERS.contains(&from) && to == "node/control")
+    // A call asks the backend where its task is, and the queue's backend calls the queue's task.
+    let are_peers = (from, to) == ("node/backend", "node/messaging");
+    (depth(from) <= depth(to) || are_peers) && !(CALLERS.contains(&from) && to == "node/control")
 }
 
 fn forbidden_imports(library: &Crate) -> Vec<String> {
@@ -145,7 +149,7 @@ fn crate_with(name: &str, text: &str) -> Crate {
 #[test]
 fn a_forbidden_import_is_found_however_it_is_written() {
     for (name, text, expected) in [
-        ("post/a.rs", "use crate::node::wire;", "node::wire"),
+        ("messaging/a.rs", "use crate::node::wire;", "node::wire"),
         ("node/api/a.rs", "use crate::node::control::Control;", "node::control::Control"),
         ("node/api/a.rs", "use crate::node::Control;", "node::control::Control"),
         ("node/backend/mod.rs", "use super::control::*;", "node::control"),

@@ -5,7 +5,8 @@
 use std::hint::black_box;
 
 use allocation_counter::measure;
-use handover::{Consent, Node};
+use handover::Node;
+use handover::names::Consent;
 
 #[tokio::test]
 async fn a_lookup_allocates_nothing() {

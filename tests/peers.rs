@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use handover::{
-    Consent, Cx, MailError, Node, NodeBuilder, NodeState, PeerStatus, Rebalancing, Registration,
-    Retry, Seeds, Step, Strategy, Task, TaskState, Timing,
-};
+use handover::errors::MailError;
+use handover::names::{Consent, Registration};
+use handover::nodes::{NodeState, PeerStatus};
+use handover::placement::{Rebalancing, Strategy};
+use handover::tasks::TaskState;
+use handover::{Cx, Node, NodeBuilder, Retry, Seeds, Step, Task, Timing};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};

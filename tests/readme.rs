@@ -2,11 +2,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-// Users have copied this code from the manuals of earlier releases.
-#[path = "fixtures/snippets.rs"]
-#[allow(dead_code, reason = "compiled, not run")]
-mod snippets;
-
 const README: &str = include_str!("../README.md");
 const EVENTS: &str = include_str!("../src/public.rs");
 const METRICS: &str = include_str!("../docs/reference/metrics.md");

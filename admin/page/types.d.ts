@@ -83,7 +83,7 @@ export type KindCounts = Record<CountedState | 'startable' | 'parked', number> &
 export interface Overview {
   kinds: Record<string, KindCounts>;
   backlog_unknown: boolean;
-  controls?: Controls;
+  controls: Controls;
   throttles: { key: string; rate: string; waiting: number }[];
 }
 

@@ -3,9 +3,10 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use handover::errors::{ControlError, RunError, SignalError};
+use handover::errors::{
+    ControlError, HandleError, InvalidName, NodeClosed, NodeError, RunError, SignalError,
+};
 use handover::store::StoreError;
-use handover::{HandleError, InvalidName, NodeClosed, NodeError};
 use serde_json::json;
 
 /// Why the router could not be built.

@@ -30,7 +30,7 @@
 //! # Routes
 //!
 //! Pass parameters in the query string, even for POST, and a [token](Admin) as
-//! `Authorization: Bearer TOKEN`. [`handover::inspect`] documents the response types, and
+//! `Authorization: Bearer TOKEN`. [`handover::inspect`] and [`json`] document the response types, and
 //! `docs/reference/limits.md` has the router's limits.
 //!
 //! | route | parameters | response |
@@ -112,14 +112,25 @@ mod prometheus;
 mod run;
 pub mod systemd;
 
+/// The types of the responses that [`handover::inspect`] does not show. Only their JSON is stable.
+#[cfg(doc)]
+pub mod json {
+    #[doc(inline)]
+    pub use handover::inspect::{
+        BulkCursor, BulkPreview, Happened, Happening, History, Move, NameInfo, NameKind, NamePage,
+        NameUse, Obstacle, ScheduleInfo, StopCheck, Taker, Totals, Trends, Verdict, Votes,
+    };
+}
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::get;
+use handover::Node;
 use handover::inspect::TaskData;
-use handover::{Node, WeakNode};
+use handover::nodes::WeakNode;
 use tokio::net::TcpListener;
 
 use self::access::Tokens;
@@ -173,7 +184,7 @@ struct Shared {
 
 impl Shared {
     fn node(&self) -> Result<Node, ApiError> {
-        self.node.upgrade().ok_or(handover::NodeClosed.into())
+        self.node.upgrade().ok_or(handover::errors::NodeClosed.into())
     }
 }
 

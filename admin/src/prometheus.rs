@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use handover::inspect::{Overview, Unanswered};
-use handover::{Kind, TaskState};
+use handover::tasks::{Kind, TaskState};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 
 use crate::Shared;

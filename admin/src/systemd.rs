@@ -35,8 +35,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 use std::{env, io, process};
 
+use handover::Node;
 use handover::inspect::DrainProgress;
-use handover::{Node, NodeState, WeakNode};
+use handover::nodes::{NodeState, WeakNode};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 /// A poll of the node is cheap: it reads memory, and does not wake the control loop.

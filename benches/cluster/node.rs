@@ -165,7 +165,7 @@ async fn obey(
             Command::Known => {
                 let mut running: BTreeMap<String, usize> = BTreeMap::new();
                 for entry in node.list("") {
-                    if entry.state == handover::TaskState::Running {
+                    if entry.state == handover::tasks::TaskState::Running {
                         *running.entry(entry.node.to_string()).or_default() += 1;
                     }
                 }

@@ -3,7 +3,9 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use handover::{NodeId, Progress, Timing};
+use handover::Timing;
+use handover::nodes::NodeId;
+use handover::tasks::Progress;
 
 /// Reads "90s", "1.5h", "1h30m" and the like.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {

@@ -12,8 +12,8 @@ use uuid::Uuid;
 
 use super::branch::{Ancestor, Header};
 use super::deaths::{self, CrashStatus, Deaths};
+use super::forward_compat::grows;
 use super::ids::{Kind, Name, NodeId, RunId, SessionId};
-use super::later::grows;
 use super::lease::{Epoch, Lease};
 use super::limits;
 use super::mode::{Mode, TakeoverTerms};

@@ -24,11 +24,11 @@ pub mod declared;
 pub mod delta;
 pub mod family;
 pub mod faults;
+pub mod forward_compat;
 pub mod ids;
 pub mod import;
 pub mod inbox;
-pub mod io;
-pub mod later;
+pub mod interface;
 #[cfg(test)]
 mod laws;
 pub mod lease;

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 
-use super::later::GrowingTuple;
+use super::forward_compat::GrowingTuple;
 
 /// The maximum size of a task's args, in bytes.
 pub const ARGS: usize = 4 << 10;

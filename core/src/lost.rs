@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::ids::{NodeId, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::members::Members;
 use crate::time::Time;
 

@@ -14,7 +14,7 @@ pub use self::peer::Peer;
 pub use self::refusals::ProbeRound;
 use self::refusals::Refusal;
 use super::ids::{NodeId, SessionId};
-use super::io::Gone;
+use super::interface::Gone;
 use super::mode::Mode;
 use super::record::NodeState;
 use super::time::Time;

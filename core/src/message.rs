@@ -12,9 +12,9 @@ use super::branch::{Header, Position};
 use super::claim::{Claim, DesiredState, Spec};
 use super::compat::Feature;
 use super::deaths::Deaths;
+use super::forward_compat::{self, OrFallback, grows};
 use super::ids::{Kind, Name, RunId, SessionId};
-use super::io::{Cause, Gone};
-use super::later::{self, OrFallback, grows};
+use super::interface::{Cause, Gone};
 use super::lease::Epoch;
 use super::limits;
 use super::record::NodeState;
@@ -36,7 +36,7 @@ pub enum Message {
     },
     /// Announces the sender's state at once, without waiting for the next round of gossip.
     State {
-        #[serde(deserialize_with = "later::known")]
+        #[serde(deserialize_with = "forward_compat::known")]
         state: NodeState,
         /// The version of the datagram header with this state, because an older datagram may arrive later.
         #[serde(default)]
@@ -132,7 +132,7 @@ pub enum Message {
         #[serde(default)]
         #[serde(rename = "version")]
         state_version: Option<u32>,
-        #[serde(default, deserialize_with = "later::known")]
+        #[serde(default, deserialize_with = "forward_compat::known")]
         cause: Cause,
     },
     OfferReply {
@@ -399,7 +399,7 @@ pub struct RelayedHeader {
     pub session: SessionId,
     /// A higher version is a later header.
     pub version: u64,
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub state: NodeState,
     /// The session's claims whose `Claim::number` is at most this value have stopped.
     pub watermark: u64,

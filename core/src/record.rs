@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::forward_compat;
 use super::ids::{Kind, Label};
-use super::later;
 use super::limits;
 use super::location::Location;
 use crate::claim::is_default;
@@ -43,7 +43,7 @@ pub enum NodeState {
 }
 
 // A node in an unknown state is alive and keeps its tasks, but gets no new ones.
-impl later::Public for NodeState {
+impl forward_compat::Public for NodeState {
     const UNKNOWN: &'static str = "cordoned";
 }
 
@@ -199,4 +199,4 @@ pub enum CheckState {
     Overdue,
 }
 
-later::grows!(CheckState, "pending");
+forward_compat::grows!(CheckState, "pending");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::limits;
 use crate::members::{Members, Peer};
 use crate::record::NodeRecord;

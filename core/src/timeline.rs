@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::branch::{Header, Trail, TrailStep};
-use crate::later::grows;
+use crate::forward_compat::grows;
 use crate::limits;
 
 /// The number of steps at the beginning of a run that are always kept. Every commit carries them.

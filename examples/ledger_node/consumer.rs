@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use handover::{Error, Result, Retry, Run, RunCx};
+use handover::tasks::{Run, RunCx};
+use handover::{Error, Result, Retry};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;

@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures_util::StreamExt;
-use handover::{Key, LeaveError, Mode, Node, Running, Seeds, Timing, signal};
+use handover::errors::LeaveError;
+use handover::tasks::Running;
+use handover::{Key, Mode, Node, Seeds, Timing, signal};
 use observer::meter::{self, StepLog};
 use observer::stdio::{commands, say};
 use serde::Deserialize;

@@ -19,7 +19,8 @@ use amqprs::channel::{
     QueueDeclareArguments,
 };
 use amqprs::connection::{Connection, OpenConnectionArguments};
-use handover::{Cx, Error, Node, Result, RunError, Step, Task, signal};
+use handover::errors::RunError;
+use handover::{Cx, Error, Node, Result, Step, Task, signal};
 use handover_postgres::Postgres;
 use tokio::time::sleep;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use handover::Name;
 use handover::controls::{Controls, Rate, Target};
 use handover::store::{ControlChange, Permits};
+use handover::tasks::Name;
 use tokio_postgres::Row;
 
 use crate::listing::unsigned;

@@ -2,7 +2,8 @@
 
 use std::error::Error as _;
 
-use handover::{EncodeError, InvalidName, Kind, Name};
+use handover::errors::{EncodeError, InvalidName};
+use handover::tasks::{Kind, Name};
 use rustls::CertificateError;
 use tokio_postgres::error::SqlState;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use handover::Kind;
+use handover::tasks::Kind;
 use tokio::time::Instant;
 
 /// A search that reads fewer dead entries costs less than the rest of its poll.

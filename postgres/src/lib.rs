@@ -79,7 +79,7 @@
 //! | A drain's report | Tasks count as moved. | Tasks count as `parked`. |
 //! | An outage of the database | Running tasks can still move, and take commands. | Tasks stay where they are. Only a task's own node can give it a command. |
 //! | Placement | Tasks go to the least loaded node, or to the nodes of `run_on`. | Workers take a burst in growing rounds, 50 ms apart, so each gets a share. A busy worker waits up to 50 ms for less busy ones. Both need notifications, which a pooler can lack. `run_on` chooses only among linked nodes. |
-//! | `ask`, `call`, `cast` | They reach the task. | They fail with `MailError::NoLink`, unless the task is on the caller's node. |
+//! | `ask`, `call` | They reach the task. | They fail with `MailError::NoLink`, unless the task is on the caller's node. |
 //! | `move_to`, `handover drain`, `cordon`, `can-stop` | They reach any node. | They are refused, and the error names the node. Ask that node directly. |
 //! | A poison task | It is quarantined after three to five crashes. | It is quarantined after five. |
 //! | `whereis`, `list`, `watch`, `Handle::state`, `state_changes`, the history, the progress in `handover tasks` | They cover the cluster. | They cover only this node. No node counts the crash of another. |

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use handover::store::{Applied, Filter, Listing, State, Status, Summary, Waits};
-use handover::{Kind, Name};
+use handover::tasks::{Kind, Name};
 use tokio::time::Instant;
 use tokio_postgres::Row;
 

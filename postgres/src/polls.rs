@@ -7,7 +7,7 @@ use handover::store::{
     Action, Admitted, Command, Limit, MAX_INLINE_ARGS, Polled, Record, Stage, StoredSignal, Unread,
     Waits, Work,
 };
-use handover::{Epoch, Kind, Name};
+use handover::tasks::{Epoch, Kind, Name};
 use tokio_postgres::Row;
 
 use crate::floors::Floors;

@@ -1,7 +1,7 @@
 //! The samples behind the charts.
 
-use handover::Kind;
 use handover::store::{Sample, Stats};
+use handover::tasks::Kind;
 use tokio_postgres::Row;
 
 use crate::store::Unreadable;

@@ -4,8 +4,8 @@
 //! attached children. A search reads the first matches of each group and merges them, so it never
 //! reads the rows of another kind or state.
 
-use handover::Name;
 use handover::store::{Filter, Order, State};
+use handover::tasks::Name;
 use tokio_postgres::types::Type;
 
 use crate::connection::Param;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use handover::Kind;
 use handover::store::{Session, Summary};
+use handover::tasks::Kind;
 use tokio_postgres::Row;
 
 use crate::store::Unreadable;

@@ -1,6 +1,6 @@
 //! The store.
 
-mod ledger;
+mod calls;
 mod sending;
 
 use std::fmt;

@@ -2,8 +2,8 @@
 
 use std::borrow::Borrow;
 
-use handover::tasks::Signal;
-use handover::{Cx, Enqueue, Job};
+use handover::tasks::{Job, Signal};
+use handover::{Cx, Enqueue};
 use serde::Serialize;
 use tokio_postgres::{GenericClient, Transaction};
 

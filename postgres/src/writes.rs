@@ -8,8 +8,8 @@ use handover::store::{
     Action, Answer, Change, Checkpoint, Command, End, MAX_DEATHS, StoredSignal, Suspect, UndoStage,
     Work, Write,
 };
+use handover::tasks::{Epoch, Kind, Name};
 use handover::trace::TraceContext;
-use handover::{Epoch, Kind, Name};
 use serde_json::json;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;

@@ -1,8 +1,10 @@
 //! Serves `Node::schedules` and `Node::run_schedule`.
 
 use futures_util::future::BoxFuture;
+use handover::errors::RunError;
 use handover::inspect::{ScheduleInfo, TaskQuery};
-use handover::{Kind, Name, Node, RunError, ScheduleSource};
+use handover::tasks::{Kind, Name};
+use handover::{Node, ScheduleSource};
 
 use crate::times::Expression;
 use crate::{Schedule, Schedules, run_name, task_name};

@@ -44,7 +44,9 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use handover::{Cx, Enqueue, InvalidName, Job, Name, Node, Result, Retry, RunError, Step, Task};
+use handover::errors::{InvalidName, RunError};
+use handover::tasks::{Job, Name};
+use handover::{Cx, Enqueue, Node, Result, Retry, Step, Task};
 pub use jiff;
 use jiff::{Timestamp, ZonedDateTime};
 

@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use handover::{Cx, Node, NodeState, Result, RunError, Step, Task, TaskState, WeakNode};
+use handover::errors::RunError;
+use handover::nodes::{NodeState, WeakNode};
+use handover::tasks::TaskState;
+use handover::{Cx, Node, Result, Step, Task};
 use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
 

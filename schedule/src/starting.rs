@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use handover::Node;
+use handover::errors::RunError;
 use handover::for_admin::Backoff;
-use handover::{Node, RunError, WeakNode};
+use handover::nodes::WeakNode;
 use tokio::time::{sleep, timeout};
 
 use crate::{MAX_POLL_INTERVAL, RETRY_DELAY, Schedules, removed, task_name};

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use handover::{MailError, Names, Node, Process, RegisterNameError};
+use handover::Node;
+use handover::errors::{MailError, RegisterNameError};
+use handover::names::{Names, Process};
 use rand::RngExt;
 use tokio::time::sleep;
 

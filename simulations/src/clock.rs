@@ -7,7 +7,7 @@ mod linux;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use handover::{Clock, Time};
+use handover::clock::{Clock, Time};
 
 use crate::cpu::{self, Work};
 use crate::fabric::Nanos;

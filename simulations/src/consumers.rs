@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
-use handover::{Cx, Error, Node, NodeBuilder, Result, Retry, Run, RunCx, Running, Step, Task};
+use handover::tasks::{Run, RunCx, Running};
+use handover::{Cx, Error, Node, NodeBuilder, Result, Retry, Step, Task};
 use serde::Deserialize;
 use tokio::time::sleep;
 

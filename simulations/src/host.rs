@@ -9,10 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use handover::{
-    Executor, Gone, Key, Keyring, Mode, Network, Node, NodeEvent, PeerStatus, StartError,
-    TaskState, Timing,
-};
+use handover::errors::StartError;
+use handover::events::{Gone, NodeEvent};
+use handover::net::Network;
+use handover::nodes::{Executor, Keyring, PeerStatus};
+use handover::tasks::TaskState;
+use handover::{Key, Mode, Node, Timing};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::sync::mpsc;

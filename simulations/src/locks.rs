@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use handover::{Fence, Held, LockError, Names, Node};
+use handover::Node;
+use handover::errors::LockError;
+use handover::names::{Held, Names};
+use handover::tasks::Fence;
 use rand::RngExt;
 use serde::Deserialize;
 use tokio::time::sleep;

@@ -5,7 +5,9 @@ use std::future::{Future, pending};
 use std::sync::Arc;
 use std::time::Duration;
 
-use handover::{Consent, Held, LockError, Names, Node, Registered};
+use handover::Node;
+use handover::errors::LockError;
+use handover::names::{Consent, Held, Names, Registered};
 use rand::RngExt;
 use serde::Deserialize;
 use tokio::time::sleep;

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 use serde::Deserialize;
 
 pub(crate) use self::fault::{ANY, Dropped, Fault, FaultKind, HOLDER, OLDEST};

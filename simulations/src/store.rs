@@ -13,7 +13,7 @@ use handover::store::{
     Count, Filter, Listing, MemoryStore, Permits, Poll, Polled, Record, Report, Sample, Session,
     Store, StoreError, StoredSignal, Summary, Watched, Write, Written,
 };
-use handover::{Fence, Kind, Name};
+use handover::tasks::{Fence, Kind, Name};
 use rand::RngExt;
 use serde::Deserialize;
 use tokio::sync::watch;

@@ -156,11 +156,11 @@ impl Task for Newer {
     type Output = u64;
 
     fn upgrade(&self, _from: u32, state: &[u8]) -> Result<Left> {
-        handover::decode::<Counted>(state).map(Left::from)
+        handover::tasks::decode::<Counted>(state).map(Left::from)
     }
 
     fn downgrade(&self, _to: u32, left: &Left) -> Result<Option<Vec<u8>>> {
-        handover::encode(&left.counted()).map(Some)
+        handover::tasks::encode(&left.counted()).map(Some)
     }
 
     async fn step(&self, cx: &mut Cx, errand: &Errand, left: &mut Left) -> Result<Step<u64>> {

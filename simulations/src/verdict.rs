@@ -46,7 +46,8 @@ mod x7;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 
 pub(crate) use self::declared::{CONSUMERS_REST, judge_consumers};
 pub(crate) use self::excuses::{Excuse, Excused};
@@ -96,7 +97,7 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) errands: &'a BTreeMap<String, (Nanos, Errand)>,
     pub(crate) told: &'a Told,
     /// For each task, the tokens of the writes that the store has accepted.
-    pub(crate) accepted: &'a BTreeMap<String, Vec<handover::Fence>>,
+    pub(crate) accepted: &'a BTreeMap<String, Vec<handover::tasks::Fence>>,
     /// The hosts on which a process ran at the end.
     pub(crate) running: &'a BTreeSet<String>,
     /// How many datagrams and stream segments arrived.

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use super::context::time_of;
 use super::lifetime::repeatable_until;
 use super::messages::{self, Incoming};
-use super::outbox::Courier;
-use super::stored::{Agenda, Last, Stored, last_state};
+use super::outbox::OutboxSender;
+use super::stored::{ActorMeta, Last, Stored, last_state};
 use super::suspects::{CRASHED, Suspects};
 use super::transaction::{MAX_LAST, alarm_id};
 use super::{Actor, reads};
 use crate::codec;
 use crate::error::Result;
+use crate::messaging::{Receipts, Request, Undelivered, Until};
 use crate::mutex::Mutex;
-use crate::post::{Receipts, Request, Undelivered, Until};
 use crate::rules::mode::Mode;
-use crate::task::erased::{self, ActorSettings, Erased};
+use crate::task::erased::{self, Erased, ErasedActor};
 use crate::task::survey::Survey;
 use crate::task::{Branch, Cx, Reconciled, Retry, Step, Task};
 
@@ -31,7 +31,7 @@ pub(super) type Stepped<A> = Step<Option<Last<<A as Actor>::State>>>;
 
 /// The part of an actor that lasts as long as its loop, also through a failed step. Times are Unix milliseconds, or 0.
 pub(super) struct Memory {
-    pub(super) courier: Arc<Courier>,
+    pub(super) sender: Arc<OutboxSender>,
     /// When an alarm that has failed rings again.
     pub(super) retry_at: AtomicU64,
     /// The error of an alarm that has no attempt left, until the state has it.
@@ -76,16 +76,16 @@ impl<A: Actor> Adapter<A> {
         &self,
         cx: &Cx,
         keys: Option<&Bytes>,
-        agenda: &mut Agenda,
+        meta: &mut ActorMeta,
     ) -> Result<(Arc<Memory>, bool)> {
         let (shared, follows_crash) = (cx.shared(), cx.shared().account.lock().follows_crash);
-        let is_alarm_due = agenda.alarm_unix_ms.is_some_and(|at| at <= cx.wall_ms());
+        let is_alarm_due = meta.alarm_unix_ms.is_some_and(|at| at <= cx.wall_ms());
         let memory = Arc::new(Memory {
-            courier: Courier::new(cx)?,
+            sender: OutboxSender::new(cx)?,
             retry_at: 0.into(),
             alarm_error: Mutex::default(),
             overdue: 0.into(),
-            used_at: agenda.used_ms.unwrap_or(cx.wall_ms()).into(),
+            used_at: meta.used_ms.unwrap_or(cx.wall_ms()).into(),
             keeps_run_until: if follows_crash { repeatable_until(cx.wall_ms()) } else { 0 }.into(),
             is_alarm_suspect: (follows_crash && is_alarm_due).into(),
             suspects: Suspects::default(),
@@ -93,12 +93,12 @@ impl<A: Actor> Adapter<A> {
         shared.actor.get_or_init(|| memory.clone());
         shared.inbox.screen(reads::shortcut(Arc::clone(&self.0), Arc::downgrade(shared)));
         if let Some(keys) = keys.filter(|_| cx.turn().seq == 0) {
-            shared.inbox.desk().inherit(Receipts::decode(keys));
+            shared.inbox.serving_state().inherit(Receipts::decode(keys));
         }
-        let parcels = Vec::from_iter(agenda.deliverable().cloned());
-        let needs_step = !parcels.is_empty() || agenda.suspect.is_some();
-        agenda.blame_suspect(follows_crash);
-        memory.courier.send_after_save(cx, parcels, follows_crash);
+        let parcels = Vec::from_iter(meta.deliverable().cloned());
+        let needs_step = !parcels.is_empty() || meta.suspect.is_some();
+        meta.blame_suspect(follows_crash);
+        memory.sender.send_after_save(cx, parcels, follows_crash);
         Ok((memory, needs_step))
     }
 
@@ -108,23 +108,23 @@ impl<A: Actor> Adapter<A> {
         cx: &mut Cx,
         memory: &Memory,
         has_keys: bool,
-        agenda: &mut Agenda,
+        meta: &mut ActorMeta,
     ) -> Result<bool> {
         // A trial reads the state of its actor at any time.
         if cx.turn().seq == 0 && !cx.node()?.is_detached() {
-            agenda.begin_blank(cx.wall_ms(), has_keys);
+            meta.begin_blank(cx.wall_ms(), has_keys);
         }
-        let lasts_longer = agenda.keep_run_until(memory.keeps_run_until.load(Relaxed));
+        let lasts_longer = meta.keep_run_until(memory.keeps_run_until.load(Relaxed));
         if lasts_longer {
             cx.checkpoint_now();
         }
-        agenda.note_use(memory.used_at.load(Relaxed), self.0.delete_after());
-        memory.courier.settle(cx, &mut agenda.outbox);
+        meta.note_use(memory.used_at.load(Relaxed), self.0.delete_after());
+        memory.sender.settle(cx, &mut meta.outbox);
         let alarm_error = memory.alarm_error.lock().take();
         if let Some(error) = &alarm_error {
-            self.give_up_alarm(cx, memory, agenda, error);
+            self.give_up_alarm(cx, memory, meta, error);
         }
-        cx.shared().account.lock().dead_letters = agenda.dead_letters_note().map(Into::into);
+        cx.shared().account.lock().dead_letters = meta.dead_letters_note().map(Into::into);
         Ok(alarm_error.is_some() || lasts_longer)
     }
 
@@ -163,7 +163,7 @@ impl<A: Actor> Adapter<A> {
         let Some(key) = shared.inbox.next_suspect() else { return Ok(None) };
         shared.inbox.admit_suspect(Some(key));
         // Such a call reaches no handler.
-        if shared.inbox.desk().has_key(key) || stored.actor.has_crashed(key) {
+        if shared.inbox.serving_state().has_key(key) || stored.actor.has_crashed(key) {
             return Ok(None);
         }
         memory.suspects.announce(cx, &mut stored.actor, key).await;
@@ -209,30 +209,21 @@ impl<A: Actor> Adapter<A> {
     }
 
     /// Ends the run if the actor has closed and delivered everything, or if its time has come.
-    async fn end(
-        &self,
-        cx: &Cx,
-        memory: &Memory,
-        stored: &mut Stored<A::State>,
-    ) -> Result<Option<Stepped<A>>> {
+    fn end(&self, cx: &Cx, stored: &mut Stored<A::State>) -> Option<Stepped<A>> {
         let (inbox, now) = (&cx.shared().inbox, cx.wall_ms());
         if stored.actor.is_closed && stored.actor.outbox.is_empty() {
             // Nested as deeply as in the output.
             let fits = codec::encode(&((&stored.state,),), MAX_LAST.0 + 2).is_ok();
             let state = fits.then(|| (std::mem::take(&mut stored.state),));
-            let keys = inbox.desk().receipts().encode(MAX_LAST.1);
-            return Ok(Some(Step::Done(Some(Last {
-                state,
-                keys,
-                version: Some(A::STATE_VERSION),
-            }))));
+            let keys = inbox.serving_state().receipts().encode(MAX_LAST.1);
+            return Some(Step::Done(Some(Last { state, keys, version: Some(A::STATE_VERSION) })));
         }
         if stored.actor.deletion_ms(self.0.delete_after()).is_none_or(|at| at > now)
             || !inbox.is_empty()
         {
-            return Ok(None);
+            return None;
         }
-        Ok(Some(Self::delete(cx, &stored.actor)))
+        Some(Self::delete(cx, &stored.actor))
     }
 }
 
@@ -257,7 +248,7 @@ impl<A: Actor> Task for Adapter<A> {
             Some(memory) => (memory, false),
             None => self.begin(cx, keys.as_ref(), &mut stored.actor)?,
         };
-        let (settled, has_keys) = (memory.courier.has_settled.notified(), keys.is_some());
+        let (settled, has_keys) = (memory.sender.has_settled.notified(), keys.is_some());
         if self.catch_up(cx, &memory, has_keys, &mut stored.actor)? || needs_step {
             return Ok(Step::More);
         }
@@ -270,7 +261,7 @@ impl<A: Actor> Task for Adapter<A> {
         {
             return Ok(step);
         }
-        if let Some(end) = self.end(cx, &memory, stored).await? {
+        if let Some(end) = self.end(cx, stored) {
             return Ok(end);
         }
         let retry_at = memory.retry_at.load(Relaxed);
@@ -299,13 +290,15 @@ impl<A: Actor> Task for Adapter<A> {
     }
 
     fn erase_kind(adapter: Self) -> Erased {
-        let state_len = |stored: &[u8]| Agenda::split(stored).map_or(0, |(_, state)| state.len());
-        let dead_letters_note = |stored: &[u8]| Agenda::split(stored).ok()?.0.dead_letters_note();
+        let state_len =
+            |stored: &[u8]| ActorMeta::split(stored).map_or(0, |(_, state)| state.len());
+        let dead_letters_note =
+            |stored: &[u8]| ActorMeta::split(stored).ok()?.0.dead_letters_note();
         let expires = adapter.0.delete_after().is_some();
-        let settings = ActorSettings {
+        let settings = ErasedActor {
             state_len,
             dead_letters_note,
-            is_closed: |stored| Agenda::split(stored).is_ok_and(|(agenda, _)| agenda.is_closed),
+            is_closed: |stored| ActorMeta::split(stored).is_ok_and(|(meta, _)| meta.is_closed),
             last_state: |output| Some(last_state(output)?.0),
             survey: Survey::of::<A::State>,
             expires,
@@ -326,7 +319,7 @@ impl<A: Actor> Task for Adapter<A> {
     }
 
     fn upgrade(&self, from: u32, stored: &[u8]) -> Result<Self::State> {
-        let (actor, state) = Agenda::split(stored)?;
+        let (actor, state) = ActorMeta::split(stored)?;
         Ok(Stored { actor, state: self.0.upgrade(from, state)? })
     }
 

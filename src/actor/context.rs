@@ -10,11 +10,11 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::messages::encode_message;
-use super::stored::{Action, Agenda, Parcel};
+use super::stored::{Action, ActorMeta, OutboxEntry};
 use super::{Actor, ActorRef, Contains, Handler};
 use crate::error::{Error, Result};
+use crate::messaging::Message;
 use crate::node::{Node, Transaction};
-use crate::post::Message;
 use crate::rules::ids::{Kind, Name};
 use crate::rules::lease::Fence;
 use crate::rules::limits;
@@ -37,7 +37,7 @@ pub struct ActorCx<A> {
     cx: Cx,
     node: Node,
     pub(super) transaction: Arc<Transaction>,
-    pub(super) agenda: Agenda,
+    pub(super) meta: ActorMeta,
     /// The number of parcels from earlier transactions.
     pub(super) earlier: usize,
     /// The handler has set or cleared the alarm.
@@ -52,17 +52,17 @@ pub struct ActorCx<A> {
 
 impl<A: Actor> ActorCx<A> {
     /// `number` tells the parcels from those of an earlier transaction with the same id.
-    pub(super) fn new(cx: &Cx, id: u128, number: u64, agenda: Agenda) -> Result<Self> {
+    pub(super) fn new(cx: &Cx, id: u128, number: u64, meta: ActorMeta) -> Result<Self> {
         Ok(Self {
             cx: cx.share(),
             node: cx.node()?,
             transaction: Transaction::of_handler(cx.task().clone(), id),
-            earlier: agenda.outbox.len(),
+            earlier: meta.outbox.len(),
             has_touched_alarm: false,
             has_effect_key: false.into(),
-            outbox_bytes: agenda.outbox.iter().map(|it| it.body.len()).sum(),
+            outbox_bytes: meta.outbox.iter().map(|it| it.body.len()).sum(),
             number,
-            agenda,
+            meta,
             actor: PhantomData,
         })
     }
@@ -108,27 +108,27 @@ impl<A: Actor> ActorCx<A> {
 
     /// Returns the time of the alarm, if it is set. An alarm that has [failed for good](Actor::alarm) is not.
     pub fn alarm(&self) -> Option<SystemTime> {
-        time_of(self.agenda.alarm_unix_ms?)
+        time_of(self.meta.alarm_unix_ms?)
     }
 
     /// Sets or moves the actor's one alarm. [`Actor::alarm`] runs at that time by the wall clock,
     /// or as soon as a node has the actor after that.
     pub fn set_alarm(&mut self, at: SystemTime) {
         let ms = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().div_ceil(1_000_000);
-        self.agenda.alarm_unix_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
+        self.meta.alarm_unix_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
         self.has_touched_alarm = true;
     }
 
     /// Clears the alarm.
     pub const fn clear_alarm(&mut self) {
-        self.agenda.alarm_unix_ms = None;
+        self.meta.alarm_unix_ms = None;
         self.has_touched_alarm = true;
     }
 
     /// Closes the actor after this handler. Its starts and messages are still delivered, and its
     /// alarm does not ring. Later messages get [`MailError::Closed`](crate::errors::MailError::Closed).
     pub const fn close(&mut self) {
-        self.agenda.is_closed = true;
+        self.meta.is_closed = true;
     }
 
     /// Starts a flow or another task once, after the save. The task is independent of this actor.
@@ -180,19 +180,24 @@ impl<A: Actor> ActorCx<A> {
     }
 
     fn check_room(&self, to: &Name, len: usize) -> Result<()> {
-        let (outbox, exceeds) = (&self.agenda.outbox, |(count, bytes), limit: (usize, usize)| {
+        let (outbox, exceeds) = (&self.meta.outbox, |(count, bytes), limit: (usize, usize)| {
             count >= limit.0 || bytes + len > limit.1
         });
         let all = (outbox.len(), self.outbox_bytes);
         if !exceeds(all, MAX_BACKLOG) {
             return Ok(());
         }
-        let size = |is_counted: &dyn Fn(&Parcel) -> bool| {
+        let size = |is_counted: &dyn Fn(&OutboxEntry) -> bool| {
             let counted = outbox.iter().filter(|it| is_counted(it));
             counted.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.body.len()))
         };
         let limits = [
-            (size(&Parcel::is_dead), MAX_BACKLOG, "dead letters", "retry the actor, or drop them"),
+            (
+                size(&OutboxEntry::is_dead),
+                MAX_BACKLOG,
+                "dead letters",
+                "retry the actor, or drop them",
+            ),
             (
                 size(&|it| it.to == *to),
                 MAX_BACKLOG,
@@ -217,9 +222,9 @@ impl<A: Actor> ActorCx<A> {
     fn post(&mut self, action: Action, to: Name, kind: &str, body: Bytes) -> Result<()> {
         self.check_room(&to, body.len())?;
         self.outbox_bytes += body.len();
-        let parcel = Parcel { key: self.next_key(), action, to, kind: kind.to_owned(), body };
-        self.agenda.outbox.push(parcel);
-        (self.number, self.agenda.posted) = (self.number + 1, self.agenda.posted + 1);
+        let parcel = OutboxEntry { key: self.next_key(), action, to, kind: kind.to_owned(), body };
+        self.meta.outbox.push(parcel);
+        (self.number, self.meta.posted) = (self.number + 1, self.meta.posted + 1);
         Ok(())
     }
 }

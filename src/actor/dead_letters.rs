@@ -2,10 +2,10 @@
 //!
 //! A dead letter stays in the outbox, as the start of a kind that cannot exist. This is a stored format.
 
-use metrics::counter;
 use bytes::Bytes;
+use metrics::counter;
 
-use super::stored::{Action, Agenda, Parcel};
+use super::stored::{Action, ActorMeta, OutboxEntry};
 use crate::inspect::serving::dead_letters_note;
 use crate::rules::claim::Claim;
 use crate::rules::ids::Name;
@@ -26,7 +26,7 @@ struct Label<'a> {
     error: &'a str,
 }
 
-impl Parcel {
+impl OutboxEntry {
     pub(super) fn is_dead(&self) -> bool {
         self.to.as_str() == NOBODY
     }
@@ -62,7 +62,7 @@ impl Parcel {
         }
     }
 
-    /// Undoes [`Parcel::bury`].
+    /// Undoes [`OutboxEntry::bury`].
     fn revived(&self) -> Option<Self> {
         let Label { action, kind, to, .. } = self.label()?;
         let action = ACTIONS.iter().find(|it| it.1 == action)?.0;
@@ -78,13 +78,13 @@ pub(super) fn count_dead_letter(kind: &str) {
     counter!("handover_dead_letters_total", "kind" => kind.to_owned()).increment(1);
 }
 
-impl Agenda {
+impl ActorMeta {
     /// Clears the alarm, and keeps its error.
     pub(super) fn fail_alarm(&mut self, error: &str) {
         self.forget_failed_alarm();
         self.alarm_unix_ms = None;
         let label = Label { action: ALARM, kind: "", to: "", error };
-        self.outbox.extend(Parcel::dead(ALARM.to_owned(), label, Bytes::new()));
+        self.outbox.extend(OutboxEntry::dead(ALARM.to_owned(), label, Bytes::new()));
     }
 
     /// Returns whether an alarm had failed.
@@ -93,8 +93,8 @@ impl Agenda {
     }
 
     /// Makes all dead letters deliverable again, and returns them.
-    pub(super) fn revive(&mut self) -> Vec<Parcel> {
-        let revive = |parcel: &mut Parcel| {
+    pub(super) fn revive(&mut self) -> Vec<OutboxEntry> {
+        let revive = |parcel: &mut OutboxEntry| {
             *parcel = parcel.revived()?;
             Some(parcel.clone())
         };
@@ -106,13 +106,13 @@ impl Agenda {
         self.outbox.extract_if(.., |it| it.is_dead()).count()
     }
 
-    pub(super) fn deliverable(&self) -> impl Iterator<Item = &Parcel> {
+    pub(super) fn deliverable(&self) -> impl Iterator<Item = &OutboxEntry> {
         self.outbox.iter().filter(|it| !it.is_dead())
     }
 
     /// None without dead letters.
     pub(super) fn dead_letters_note(&self) -> Option<String> {
-        let labels = || self.outbox.iter().filter_map(Parcel::label);
+        let labels = || self.outbox.iter().filter_map(OutboxEntry::label);
         let mut letters = labels().filter(|it| it.action != ALARM);
         let first = letters.next().map(|first| (letters.count() + 1, first.to, first.error));
         dead_letters_note(first, labels().find(|it| it.action == ALARM).map(|it| it.error))
@@ -131,25 +131,24 @@ mod tests {
         for (action, word) in ACTIONS {
             let to = Name::new("k/1").unwrap();
             let parcel =
-                Parcel { key: "ab/1".into(), action, to, kind: "k".into(), body: "b".into() };
-            let mut agenda = Agenda { outbox: vec![parcel.clone()], ..Agenda::default() };
-            agenda.outbox[0].bury("two\nlines");
-            agenda.outbox[0].bury("again");
-            agenda.fail_alarm("late");
-            let dead = &agenda.outbox[0];
+                OutboxEntry { key: "ab/1".into(), action, to, kind: "k".into(), body: "b".into() };
+            let mut meta = ActorMeta { outbox: vec![parcel.clone()], ..ActorMeta::default() };
+            meta.outbox[0].bury("two\nlines");
+            meta.outbox[0].bury("again");
+            meta.fail_alarm("late");
+            let dead = &meta.outbox[0];
             assert_eq!(
                 (dead.to.as_str(), &*dead.kind),
                 (NOBODY, &*format!("{word}\nk\nk/1\ntwo\nlines"))
             );
             assert!(
-                agenda
-                    .outbox
+                meta.outbox
                     .iter()
                     .all(|it| it.action == Action::Start && Kind::new(&it.kind).is_err())
             );
-            assert_eq!(agenda.revive(), std::slice::from_ref(&parcel));
-            assert!(agenda.forget_failed_alarm());
-            assert_eq!(agenda.outbox, [parcel]);
+            assert_eq!(meta.revive(), std::slice::from_ref(&parcel));
+            assert!(meta.forget_failed_alarm());
+            assert_eq!(meta.outbox, [parcel]);
         }
     }
 }

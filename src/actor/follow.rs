@@ -18,8 +18,8 @@ use super::stored::{CLOSED, last_state, state_in_closing_event};
 use super::{Actor, ActorRef, Adapter};
 use crate::codec;
 use crate::error::one_line;
+use crate::messaging::EventPosition;
 use crate::node::{ASK_TIMEOUT, Handle, Life, MailError, NO_STORE, RunError, SYSTEM, Subscription};
-use crate::post::EventPosition;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::stored::Agenda;
+use super::stored::ActorMeta;
 use crate::clock::ms;
 use crate::codec;
-use crate::post::Message;
+use crate::messaging::Message;
 
 /// A new actor waits this long for a message that it can handle.
 const FIRST_MESSAGE_TIME_MS: u64 = 5000;
@@ -16,7 +16,7 @@ const BLANK_TIME_WITH_KEY_MS: u64 = 10 * 60_000;
 /// The times in the state are set ahead by up to this much, so that a read does not change the state.
 const MAX_LEAD_MS: u64 = 60_000;
 
-/// For [`Agenda::keep_run_until`]: the actor is no longer blank.
+/// For [`ActorMeta::keep_run_until`]: the actor is no longer blank.
 pub(super) const FOR_EVER: u64 = u64::MAX;
 
 /// Until when a user may repeat a message that comes now.
@@ -24,7 +24,7 @@ pub(super) const fn repeatable_until(now_ms: u64) -> u64 {
     now_ms.saturating_add(BLANK_TIME_WITH_KEY_MS)
 }
 
-impl Agenda {
+impl ActorMeta {
     /// Call it in a run's first step.
     pub(super) const fn begin_blank(&mut self, now_ms: u64, has_keys: bool) {
         let time = if has_keys { BLANK_TIME_WITH_KEY_MS } else { FIRST_MESSAGE_TIME_MS };

@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use super::{Actor, ActorCx, Handler};
 use crate::codec::{self, EncodeError};
 use crate::error::{Error, Result};
+use crate::messaging::{Body, MAX_BODY, Message, Undelivered};
 use crate::node::{ActorCommand, SYSTEM};
-use crate::post::{Body, MAX_BODY, Message, Undelivered};
 use crate::task::codec::{Limits, Value};
 use crate::task::dropped::{forgotten, listed};
 

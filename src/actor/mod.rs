@@ -93,8 +93,8 @@ pub use self::reference::{ActorRef, Ask};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::stored::{CLOSED, Stored};
 use crate::error::Result;
+use crate::messaging::Message;
 use crate::node::{Node, NodeBuilder};
-use crate::post::Message;
 use crate::rules::mode::Mode;
 use crate::task::{Branch, Reconciled, Retry};
 

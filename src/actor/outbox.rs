@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
 use super::dead_letters::count_dead_letter;
-use super::stored::{Action, Parcel};
+use super::stored::{Action, OutboxEntry};
 use crate::error::{Error, Result, one_line};
+use crate::messaging::Undelivered;
 use crate::mutex::Mutex;
 use crate::node::{ASK_TIMEOUT, ActorCall, CallKey, LastingKey, MailError, NodeClosed, WeakNode};
-use crate::post::Undelivered;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::Name;
 use crate::task::{Cx, Shared};
@@ -27,7 +27,7 @@ const AT_ONCE: usize = 64;
 const DELIVERY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// The deliveries of one loop of an actor. They end with that loop.
-pub(super) struct Courier {
+pub(super) struct OutboxSender {
     node: WeakNode,
     task: Weak<Shared>,
     span: Span,
@@ -41,12 +41,12 @@ struct Queues {
     /// One for each receiver to which a delivery is under way.
     lanes: BTreeMap<Name, Lane>,
     /// The keys of the parcels that the saved state may still have to deliver, and what has become of them.
-    settled: BTreeMap<String, Fate>,
+    settled: BTreeMap<String, DeliveryOutcome>,
 }
 
 #[derive(Default)]
 struct Lane {
-    waiting: VecDeque<Parcel>,
+    waiting: VecDeque<OutboxEntry>,
     /// Set once an attempt of the present delivery has failed.
     failing: Option<Failing>,
 }
@@ -58,13 +58,13 @@ struct Failing {
     give_up: CancellationToken,
 }
 
-enum Fate {
+enum DeliveryOutcome {
     Delivered,
     /// With the error.
     Refused(String),
 }
 
-impl Courier {
+impl OutboxSender {
     pub(super) fn new(cx: &Cx) -> Result<Arc<Self>> {
         Ok(Arc::new(Self {
             node: cx.node()?.downgrade(),
@@ -81,27 +81,27 @@ impl Courier {
     pub(super) fn send_after_save(
         self: &Arc<Self>,
         cx: &Cx,
-        parcels: Vec<Parcel>,
+        parcels: Vec<OutboxEntry>,
         are_suspect: bool,
     ) {
         if !parcels.is_empty() {
-            let courier = Arc::clone(self);
+            let sender = Arc::clone(self);
             let send =
-                move || parcels.into_iter().for_each(|parcel| courier.enqueue(parcel, are_suspect));
-            cx.shared().inbox.desk().after_save(send);
+                move || parcels.into_iter().for_each(|parcel| sender.enqueue(parcel, are_suspect));
+            cx.shared().inbox.serving_state().after_save(send);
         }
     }
 
     /// Removes the delivered parcels from the state, and makes dead letters of the refused ones.
-    pub(super) fn settle(self: &Arc<Self>, cx: &Cx, outbox: &mut Vec<Parcel>) {
+    pub(super) fn settle(self: &Arc<Self>, cx: &Cx, outbox: &mut Vec<OutboxEntry>) {
         let (mut delivered, mut refused) = (Vec::new(), Vec::new());
         let queues = self.queues.lock();
         outbox.retain_mut(|parcel| match queues.settled.get(&parcel.key) {
-            Some(Fate::Delivered) => {
+            Some(DeliveryOutcome::Delivered) => {
                 delivered.push((parcel.to.clone(), parcel.key.clone()));
                 false
             }
-            Some(Fate::Refused(error)) if !parcel.is_dead() => {
+            Some(DeliveryOutcome::Refused(error)) if !parcel.is_dead() => {
                 parcel.bury(error);
                 refused.push(parcel.key.clone());
                 true
@@ -111,16 +111,16 @@ impl Courier {
         drop(queues);
         self.release_after_save(cx, delivered);
         if !refused.is_empty() {
-            let courier = Arc::clone(self);
+            let sender = Arc::clone(self);
             let forget = move || {
-                refused.iter().for_each(|key| drop(courier.queues.lock().settled.remove(key)));
+                refused.iter().for_each(|key| drop(sender.queues.lock().settled.remove(key)));
             };
-            cx.shared().inbox.desk().after_save(forget);
+            cx.shared().inbox.serving_state().after_save(forget);
         }
     }
 
     /// Makes a dead letter of each parcel whose last attempt has failed. Returns their number.
-    pub(super) fn set_aside(&self, cx: &Cx, outbox: &mut [Parcel]) -> usize {
+    pub(super) fn set_aside(&self, cx: &Cx, outbox: &mut [OutboxEntry]) -> usize {
         let queues = self.queues.lock();
         let failing = queues.lanes.values().filter_map(|lane| lane.failing.clone());
         let mut failing: BTreeMap<_, _> = failing.map(|it| (it.key.clone(), it)).collect();
@@ -136,7 +136,7 @@ impl Courier {
         let count = lanes.len();
         cx.shared()
             .inbox
-            .desk()
+            .serving_state()
             .after_save(move || lanes.iter().for_each(CancellationToken::cancel));
         count
     }
@@ -144,15 +144,15 @@ impl Courier {
     /// Once the present step is saved, nobody repeats the calls with these keys.
     pub(super) fn release_after_save(self: &Arc<Self>, cx: &Cx, keys: Vec<(Name, String)>) {
         if !keys.is_empty() {
-            let courier = Arc::clone(self);
-            cx.shared().inbox.desk().after_save(move || {
-                keys.iter().for_each(|(_, key)| _ = courier.queues.lock().settled.remove(key));
-                courier.node.upgrade().inspect(|node| node.release_keys(&keys));
+            let sender = Arc::clone(self);
+            cx.shared().inbox.serving_state().after_save(move || {
+                keys.iter().for_each(|(_, key)| _ = sender.queues.lock().settled.remove(key));
+                sender.node.upgrade().inspect(|node| node.release_keys(&keys));
             });
         }
     }
 
-    fn enqueue(self: &Arc<Self>, parcel: Parcel, is_suspect: bool) {
+    fn enqueue(self: &Arc<Self>, parcel: OutboxEntry, is_suspect: bool) {
         let Some(task) = self.task.upgrade() else { return };
         let mut queues = self.queues.lock();
         if let Some(lane) = queues.lanes.get_mut(&parcel.to) {
@@ -164,7 +164,7 @@ impl Courier {
         task.handle.spawn(task.life.clone().run_until_cancelled_owned(lane));
     }
 
-    async fn run_lane(self: Arc<Self>, mut parcel: Parcel, mut is_suspect: bool) {
+    async fn run_lane(self: Arc<Self>, mut parcel: OutboxEntry, mut is_suspect: bool) {
         loop {
             let (work, give_up) = (work_of(&parcel), CancellationToken::new());
             let delivery = self.deliver(&parcel, std::mem::take(&mut is_suspect), &give_up);
@@ -188,17 +188,17 @@ impl Courier {
 
     async fn deliver(
         &self,
-        parcel: &Parcel,
+        parcel: &OutboxEntry,
         mut is_suspect: bool,
         give_up: &CancellationToken,
-    ) -> Fate {
+    ) -> DeliveryOutcome {
         let (work, mut backoff) = (work_of(parcel), DELIVERY_BACKOFF);
         while let Err(error) = Box::pin(self.attempt(parcel, is_suspect)).await {
             let (text, task) = (one_line(&error), self.task.upgrade());
             if error.is_fatal() {
                 tracing::warn!(target: "handover::task", error = text, "{work} was refused, and is kept as a dead letter");
                 task.inspect(|task| count_dead_letter(task.spec.kind.as_str()));
-                return Fate::Refused(text);
+                return DeliveryOutcome::Refused(text);
             }
             tracing::warn!(target: "handover::task", error = text, delay = ?backoff.peek(), "{work} failed, and is repeated");
             task.inspect(|task| _ = task.account.lock().work_failed(&work, &error));
@@ -212,13 +212,13 @@ impl Courier {
             }
             sleep(backoff.next_delay()).await;
         }
-        Fate::Delivered
+        DeliveryOutcome::Delivered
     }
 
     /// A fatal error says that the receiver has not handled the message, and never will.
     async fn attempt(
         &self,
-        Parcel { key, action, to, kind, body }: &Parcel,
+        OutboxEntry { key, action, to, kind, body }: &OutboxEntry,
         is_suspect: bool,
     ) -> Result<()> {
         let _slot = self.slots.acquire().await?;
@@ -247,7 +247,7 @@ impl Courier {
 }
 
 /// The parcel's entry in `Account::failing_work`.
-fn work_of(parcel: &Parcel) -> String {
+fn work_of(parcel: &OutboxEntry) -> String {
     match parcel.action {
         Action::Start => format!("its start of {}", parcel.to),
         Action::Send | Action::SendOrReopen => format!("its message to {}", parcel.to),

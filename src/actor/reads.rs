@@ -7,10 +7,10 @@ use tokio::sync::Semaphore;
 
 use super::Actor;
 use super::messages::reader_version;
-use super::stored::Agenda;
+use super::stored::ActorMeta;
 use crate::codec;
 use crate::error::{Error, Result};
-use crate::post::{Body, EventPosition, MAX_BODY, SavedState, Shortcut, Undelivered};
+use crate::messaging::{Body, EventPosition, MAX_BODY, SavedState, Shortcut, Undelivered};
 use crate::task::{Shared, gated};
 
 /// The most reads of one actor that are under way at once.
@@ -29,9 +29,9 @@ pub(super) fn shortcut<A: Actor>(actor: Arc<A>, task: Weak<Shared>) -> Shortcut 
             reply.send(Err(Undelivered::Full));
             return None;
         };
-        let (actor, desk) = (Arc::clone(&actor), Arc::clone(task.inbox.desk()));
+        let (actor, serving_state) = (Arc::clone(&actor), Arc::clone(task.inbox.serving_state()));
         let read = async move {
-            if let Some(saved) = desk.saved_state().await {
+            if let Some(saved) = serving_state.saved_state().await {
                 let answer = encode_snapshot(&*actor, &saved, version);
                 reply.send(answer.map(Body::Encoded).map_err(Undelivered::refused));
             }
@@ -47,8 +47,8 @@ pub(super) fn shortcut<A: Actor>(actor: Arc<A>, task: Weak<Shared>) -> Shortcut 
 /// The position and the state, for a reader of this state version.
 fn encode_snapshot<A: Actor>(actor: &A, saved: &SavedState, reader: u32) -> Result<Bytes> {
     if let Some((_, stored)) = saved.state.as_ref().filter(|(version, _)| *version == reader) {
-        let (agenda, state) = Agenda::split(stored)?;
-        let position = (!agenda.is_closed).then_some(saved.position);
+        let (meta, state) = ActorMeta::split(stored)?;
+        let position = (!meta.is_closed).then_some(saved.position);
         return Ok(codec::encode(&(position, stored.slice_ref(state)), MAX_BODY)?);
     }
     let (state, position) = snapshot_of(Some(actor), saved)?;
@@ -62,8 +62,8 @@ pub(super) fn snapshot_of<A: Actor>(actor: Option<&A>, saved: &SavedState) -> Re
     let Some((version, stored)) = &saved.state else {
         return Ok((A::State::default(), Some(saved.position)));
     };
-    let (agenda, state) = Agenda::split(stored)?;
-    Ok((decode_state(actor, state, Some(*version))?, (!agenda.is_closed).then_some(saved.position)))
+    let (meta, state) = ActorMeta::split(stored)?;
+    Ok((decode_state(actor, state, Some(*version))?, (!meta.is_closed).then_some(saved.position)))
 }
 
 /// Decodes or upgrades a state. `actor` is `None` on a node that does not register the kind.

@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use super::messages::encode_message;
 use super::{Actor, Contains, Handler};
 use crate::codec::EncodeError;
+use crate::messaging::Message;
 use crate::node::{ASK_TIMEOUT, ActorCall, CallKey, MailError, Node, Transaction};
-use crate::post::Message;
 use crate::rules::ids::Name;
 
 /// A reference to an actor by its id, from [`Node::actor`]. It keeps its node alive.

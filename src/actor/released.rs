@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::messages::encode_message;
 use super::stored::{
-    Action, Agenda, CLOSED, Last, Parcel, Stored, closing_event, state_in_closing_event,
+    Action, ActorMeta, CLOSED, Last, OutboxEntry, Stored, closing_event, state_in_closing_event,
 };
 use crate::checkpoint::testing::name;
 use crate::node::{ActorCommand, SYSTEM};
@@ -16,28 +16,25 @@ use crate::rules::actors::DELETED_OUTPUT;
 
 #[test]
 fn actor_state_of_the_fifth_release_keeps_its_agenda() {
-    let parcel = |action| Parcel {
+    let parcel = |action| OutboxEntry {
         key: "ab/1".into(),
         action,
         to: name("k/1"),
         kind: "k".into(),
         body: "b".into(),
     };
-    let agenda = Agenda {
+    let meta = ActorMeta {
         alarm_unix_ms: Some(9),
         alarms: 2,
         posted: 3,
         outbox: [Action::Start, Action::Send, Action::SendOrReopen].map(parcel).into(),
         is_closed: true,
-        ..Agenda::default()
+        ..ActorMeta::default()
     };
     let [new, full] = round_trip::<Stored<u64>, 2>("62782459/actor_states", || {
-        [
-            ("new", Stored::default()),
-            ("with_all_fields", Stored { actor: agenda.clone(), state: 7 }),
-        ]
+        [("new", Stored::default()), ("with_all_fields", Stored { actor: meta.clone(), state: 7 })]
     });
-    assert_eq!((new.actor, full.actor, full.state), (Agenda::default(), agenda, 7));
+    assert_eq!((new.actor, full.actor, full.state), (ActorMeta::default(), meta, 7));
 }
 
 #[test]
@@ -53,8 +50,8 @@ fn closed_actor_of_the_fifth_release_keeps_its_last_state() {
     check(
         "62782459/actor_events",
         [("closed", 7_u64)],
-        |state| [CLOSED, &crate::encode(state).unwrap()].concat(),
-        |event| crate::decode(event.strip_prefix(CLOSED).unwrap()).unwrap(),
+        |state| [CLOSED, &crate::tasks::encode(state).unwrap()].concat(),
+        |event| crate::tasks::decode(event.strip_prefix(CLOSED).unwrap()).unwrap(),
     );
 }
 
@@ -70,30 +67,31 @@ fn messages_to_actors_of_the_fifth_release_are_read_and_written_alike() {
         messages.map(|(label, handler, it, reopens)| (label, (handler.to_owned(), it, reopens))),
         |(handler, message, reopens)| encode_message(handler, message, *reopens).unwrap().to_vec(),
         |bytes| {
-            let (handler, message, reopens): (String, Bytes, bool) = crate::decode(bytes).unwrap();
-            (handler, crate::decode(&message).unwrap(), reopens)
+            let (handler, message, reopens): (String, Bytes, bool) =
+                crate::tasks::decode(bytes).unwrap();
+            (handler, crate::tasks::decode(&message).unwrap(), reopens)
         },
     );
 }
 
 #[test]
 fn actor_state_of_the_sixth_release_keeps_its_dead_letters_and_times() {
-    let parcels = [Action::Start, Action::Send, Action::SendOrReopen].map(|action| Parcel {
+    let parcels = [Action::Start, Action::Send, Action::SendOrReopen].map(|action| OutboxEntry {
         key: "ab/1".into(),
         action,
         to: name("k/1"),
         kind: "k".into(),
         body: "b".into(),
     });
-    let times = Agenda {
+    let times = ActorMeta {
         blank_until_ms: Some(5),
         used_ms: Some(6),
         suspect: Some(7),
         crashers: vec![8],
-        ..Agenda::default()
+        ..ActorMeta::default()
     };
     let [timed, mut buried] = round_trip::<Stored<u64>, 2>("9ed75392/actor_states", || {
-        let mut buried = Agenda { outbox: parcels.to_vec(), ..Agenda::default() };
+        let mut buried = ActorMeta { outbox: parcels.to_vec(), ..ActorMeta::default() };
         buried.outbox.iter_mut().for_each(|parcel| parcel.bury("two\nlines"));
         buried.fail_alarm("late");
         [("with_times", times.clone()), ("with_dead_letters", buried)]
@@ -111,7 +109,7 @@ fn ends_of_actors_of_the_sixth_release_keep_their_meaning() {
         let last = Last { state: Some((7,)), keys: "k".into(), version: Some(2) };
         [("deleted", None), ("with_version", Some(last))]
     });
-    assert_eq!(crate::encode(&deleted).unwrap(), DELETED_OUTPUT);
+    assert_eq!(crate::tasks::encode(&deleted).unwrap(), DELETED_OUTPUT);
     assert_eq!(closed.map(|last| (last.state, last.version)), Some((Some((7,)), Some(2))));
     check(
         "9ed75392/actor_events",

@@ -21,14 +21,14 @@ const BEFORE_LAST_STATE: &[u8] = b"\xa5state\x91";
 /// The state of an actor's task. Its version is that of the user's state.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Stored<S> {
-    pub(super) actor: Agenda,
+    pub(super) actor: ActorMeta,
     pub(crate) state: S,
 }
 
 /// The work that an actor still has to do.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Agenda {
+pub(super) struct ActorMeta {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) alarm_unix_ms: Option<u64>,
     /// The number of alarms that have rung. It identifies the next one.
@@ -36,7 +36,7 @@ pub(super) struct Agenda {
     /// The number of parcels so far.
     pub(super) posted: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) outbox: Vec<Parcel>,
+    pub(super) outbox: Vec<OutboxEntry>,
     /// The run ends when the outbox is empty.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_closed: bool,
@@ -56,7 +56,7 @@ pub(super) struct Agenda {
 
 /// A start or a message that has yet to be confirmed, or a dead letter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Parcel {
+pub(super) struct OutboxEntry {
     pub(super) key: String,
     pub(super) action: Action,
     pub(super) to: Name,
@@ -125,16 +125,16 @@ impl<S> fmt::Debug for Last<S> {
     }
 }
 
-impl Agenda {
+impl ActorMeta {
     /// Reads the agenda of an encoded [`Stored`], and returns the user's state undecoded.
     pub(super) fn split(stored: &[u8]) -> Result<(Self, &[u8])> {
         let foreign = || Error::fatal("the checkpoint is not that of an actor");
         let mut rest = stored.strip_prefix(BEFORE_ACTOR).ok_or_else(foreign)?;
-        let agenda = rmp_serde::from_read(&mut rest)?;
-        Ok((agenda, rest.strip_prefix(BEFORE_STATE).ok_or_else(foreign)?))
+        let meta = rmp_serde::from_read(&mut rest)?;
+        Ok((meta, rest.strip_prefix(BEFORE_STATE).ok_or_else(foreign)?))
     }
 
-    /// Undoes [`Agenda::split`].
+    /// Undoes [`ActorMeta::split`].
     pub(super) fn join(&self, state: &[u8]) -> Result<Vec<u8>> {
         Ok([BEFORE_ACTOR, &crate::task::encode(self)?, BEFORE_STATE, state].concat())
     }
@@ -166,20 +166,20 @@ mod tests {
 
     use super::*;
 
-    fn agenda(alarms: u64, alarm_unix_ms: Option<u64>, keys: &[&str]) -> Agenda {
-        let parcel = |key: &&str| Parcel {
+    fn meta(alarms: u64, alarm_unix_ms: Option<u64>, keys: &[&str]) -> ActorMeta {
+        let parcel = |key: &&str| OutboxEntry {
             key: (*key).to_owned(),
             action: Action::Send,
             to: Name::new("k/1").unwrap(),
             kind: "k".to_owned(),
             body: "b".into(),
         };
-        Agenda {
+        ActorMeta {
             alarm_unix_ms,
             alarms,
             posted: 2,
             outbox: keys.iter().map(parcel).collect(),
-            ..Agenda::default()
+            ..ActorMeta::default()
         }
     }
 
@@ -189,17 +189,17 @@ mod tests {
             b"\x82\xa5actor\x85\xadalarm_unix_ms\x09\xa6alarms\x01\xa6posted\x02\xa6outbox\x91\x85\
             \xa3key\xa1x\xa6action\xa4send\xa2to\xa3k/1\xa4kind\xa1k\xa4body\xc4\x01b\
             \xa9is_closed\xc3\xa5state\x07";
-        let actor = Agenda { is_closed: true, ..agenda(1, Some(9), &["x"]) };
-        assert_eq!(Agenda::split(bytes).unwrap(), (actor.clone(), &[7][..]));
+        let actor = ActorMeta { is_closed: true, ..meta(1, Some(9), &["x"]) };
+        assert_eq!(ActorMeta::split(bytes).unwrap(), (actor.clone(), &[7][..]));
         assert_eq!(actor.join(&[7]).unwrap(), bytes);
         assert_eq!(crate::task::encode(&Stored { actor, state: 7 }).unwrap(), bytes);
-        assert!((0..bytes.len() - 1).all(|len| Agenda::split(&bytes[..len]).is_err()));
+        assert!((0..bytes.len() - 1).all(|len| ActorMeta::split(&bytes[..len]).is_err()));
     }
 
     #[test]
     fn a_merge_keeps_each_parcel_once_and_no_alarm_that_has_rung() {
-        let merged = agenda(1, Some(9), &["a", "b"]).merge(agenda(1, Some(5), &["a", "c"]));
-        assert_eq!(merged, agenda(1, Some(5), &["a", "b", "c"]));
-        assert_eq!(agenda(1, Some(5), &[]).merge(agenda(2, None, &[])), agenda(2, None, &[]));
+        let merged = meta(1, Some(9), &["a", "b"]).merge(meta(1, Some(5), &["a", "c"]));
+        assert_eq!(merged, meta(1, Some(5), &["a", "b", "c"]));
+        assert_eq!(meta(1, Some(5), &[]).merge(meta(2, None, &[])), meta(2, None, &[]));
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::stored::Agenda;
+use super::stored::ActorMeta;
 use crate::mutex::Mutex;
 use crate::task::Cx;
 
@@ -19,7 +19,7 @@ pub(super) const CRASHED: &str =
 
 /// An actor waits for its first turn for at least this long, and at most three times as long.
 const TURN_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most keys in `Agenda::crashers`. The caller of such a key may never come back.
+/// The most keys in `ActorMeta::crashers`. The caller of such a key may never come back.
 const MAX_CRASHERS: usize = 16;
 
 #[derive(Default)]
@@ -34,10 +34,10 @@ struct State {
     has_waited: bool,
 }
 
-/// The suspect's turn. It ends when the handler has failed, or with [`Turn::end_after_save`].
-pub(super) struct Turn(Option<OwnedMutexGuard<()>>);
+/// The suspect's turn. It ends when the handler has failed, or with [`SuspectTurn::end_after_save`].
+pub(super) struct SuspectTurn(Option<OwnedMutexGuard<()>>);
 
-impl Agenda {
+impl ActorMeta {
     /// Call it in a loop's first step. A suspect that was running in a drain is innocent.
     pub(super) fn blame_suspect(&mut self, follows_crash: bool) {
         self.crashers.extend(self.suspect.take().filter(|_| follows_crash));
@@ -56,7 +56,7 @@ impl Agenda {
 
 impl Suspects {
     /// Names the suspect in the state. The step must end then, and the next one begins once that is saved.
-    pub(super) async fn announce(&self, cx: &mut Cx, agenda: &mut Agenda, key: u128) {
+    pub(super) async fn announce(&self, cx: &mut Cx, meta: &mut ActorMeta, key: u128) {
         let has_waited = std::mem::replace(&mut self.0.lock().has_waited, true);
         // The actors that get no turn must not all begin at once. One caller's keys are consecutive.
         let jitter = xxh3_64(&key.to_le_bytes()) as u8;
@@ -71,19 +71,19 @@ impl Suspects {
             false => timeout(patience, turns.lock_owned()).await.ok(),
         };
         let mut state = self.0.lock();
-        (state.is_announced, state.turn, agenda.suspect) = (true, turn, Some(key as u64));
+        (state.is_announced, state.turn, meta.suspect) = (true, turn, Some(key as u64));
         cx.checkpoint_now();
     }
 
     /// The turn of the suspect that the last step has announced.
-    pub(super) fn take_turn(&self) -> Option<Turn> {
+    pub(super) fn take_turn(&self) -> Option<SuspectTurn> {
         let mut state = self.0.lock();
-        std::mem::take(&mut state.is_announced).then(|| Turn(state.turn.take()))
+        std::mem::take(&mut state.is_announced).then(|| SuspectTurn(state.turn.take()))
     }
 }
 
-impl Turn {
+impl SuspectTurn {
     pub(super) fn end_after_save(self, cx: &Cx) {
-        cx.shared().inbox.desk().after_save(move || drop(self.0));
+        cx.shared().inbox.serving_state().after_save(move || drop(self.0));
     }
 }

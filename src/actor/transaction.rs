@@ -12,14 +12,14 @@ use super::adapter::Memory;
 use super::dead_letters::count_dead_letter;
 use super::lifetime::{FOR_EVER, is_default, repeatable_until};
 use super::messages::Call;
-use super::stored::{Agenda, Stored, closing_event};
+use super::stored::{ActorMeta, Stored, closing_event};
 use super::{Actor, ActorCx, Adapter};
 use crate::clock::ms;
 use crate::codec::{self, DecodeError, EncodeError};
 use crate::error::{Error, Result, one_line};
 use crate::inspect::serving::ALARM;
+use crate::messaging::{Message, Request, Undelivered};
 use crate::node::Transaction;
-use crate::post::{Message, Request, Undelivered};
 use crate::rules::limits;
 use crate::task::majority_wait::TimeLimit;
 use crate::task::{Cx, MAX_ACTOR_STATE};
@@ -45,8 +45,8 @@ fn transaction_id(cx: &Cx, cause: Cause, number: u128) -> u128 {
 }
 
 /// Identifies the transaction of the next alarm.
-pub(super) fn alarm_id(cx: &Cx, agenda: &Agenda) -> u128 {
-    transaction_id(cx, Cause::Alarm, agenda.alarms.into())
+pub(super) fn alarm_id(cx: &Cx, meta: &ActorMeta) -> u128 {
+    transaction_id(cx, Cause::Alarm, meta.alarms.into())
 }
 
 impl Memory {
@@ -66,7 +66,7 @@ impl<A: Actor> Adapter<A> {
     ) -> Result<()> {
         let key = request.key().unwrap_or_else(|| uuid::Uuid::now_v7().as_u128());
         let (id, alarm) = (transaction_id(cx, Cause::Message, key), stored.actor.alarm_unix_ms);
-        let desk = Arc::clone(cx.shared().inbox.desk());
+        let serving_state = Arc::clone(cx.shared().inbox.serving_state());
         memory.used_at.store(cx.wall_ms(), Relaxed);
         // A user's key can return after it was forgotten.
         let mut own = ActorCx::new(cx, id, stored.actor.posted, std::mem::take(&mut stored.actor))?;
@@ -82,11 +82,11 @@ impl<A: Actor> Adapter<A> {
             Ok(answer) => answer,
             Err(error) => {
                 // Another actor may repeat a message that has failed.
-                let is_lasting = desk.is_lasting(key);
+                let is_lasting = serving_state.is_lasting(key);
                 if !is_lasting {
                     own.node().release_keys(&transaction.keys());
                 }
-                if has_used_keys(&own) && (is_lasting || desk.is_remembered(key)) {
+                if has_used_keys(&own) && (is_lasting || serving_state.is_remembered(key)) {
                     let until = if is_lasting { FOR_EVER } else { repeatable_until(cx.wall_ms()) };
                     memory.keeps_run_until.fetch_max(until, Relaxed);
                 }
@@ -97,15 +97,15 @@ impl<A: Actor> Adapter<A> {
                 return Err(error.into_contained());
             }
         };
-        let stays_blank = own.agenda.blank_until_ms.is_some()
+        let stays_blank = own.meta.blank_until_ms.is_some()
             && !has_left_trace(cx, &own)
             && is_default(&stored.state);
         match stays_blank {
-            true => own.agenda.stay_blank(cx.wall_ms(), desk.is_remembered(key)),
-            false => own.agenda.blank_until_ms = None,
+            true => own.meta.stay_blank(cx.wall_ms(), serving_state.is_remembered(key)),
+            false => own.meta.blank_until_ms = None,
         }
         request.answer_encoded(answer);
-        let replaces_alarm = own.has_touched_alarm || own.agenda.is_closed;
+        let replaces_alarm = own.has_touched_alarm || own.meta.is_closed;
         self.commit(cx, memory, own, stored);
         let was_failing = stored.actor.alarm_unix_ms != alarm && memory.retry_at.load(Relaxed) > 0;
         if (replaces_alarm && stored.actor.forget_failed_alarm()) || was_failing {
@@ -129,7 +129,7 @@ impl<A: Actor> Adapter<A> {
         let transaction = Arc::clone(&own.transaction);
         let alarm = async {
             // A state that was too large to read before may stay so.
-            let limit = match cx.shared().inbox.desk().saved_len() > MAX_ACTOR_STATE {
+            let limit = match cx.shared().inbox.serving_state().saved_len() > MAX_ACTOR_STATE {
                 true => limits::STATE,
                 false => MAX_ACTOR_STATE,
             };
@@ -166,12 +166,12 @@ impl<A: Actor> Adapter<A> {
         &self,
         cx: &mut Cx,
         memory: &Memory,
-        agenda: &mut Agenda,
+        meta: &mut ActorMeta,
         error: &str,
     ) {
         tracing::error!(target: "handover::task", error, "the alarm has failed for good; the actor serves on: fix the cause, then retry the actor");
         count_dead_letter(A::KIND);
-        agenda.fail_alarm(error);
+        meta.fail_alarm(error);
         memory.forget_alarm_attempts(cx);
         cx.checkpoint_now();
     }
@@ -196,24 +196,24 @@ impl<A: Actor> Adapter<A> {
 
     /// Ends a transaction that has succeeded.
     fn commit(&self, cx: &mut Cx, memory: &Memory, own: ActorCx<A>, stored: &mut Stored<A::State>) {
-        let ActorCx { mut agenda, earlier, transaction, .. } = own;
-        memory.courier.send_after_save(cx, agenda.outbox[earlier..].to_vec(), false);
-        memory.courier.release_after_save(cx, transaction.keys());
-        agenda.note_use(cx.wall_ms(), self.0.delete_after());
-        if agenda.is_closed {
-            agenda.alarm_unix_ms = None;
+        let ActorCx { mut meta, earlier, transaction, .. } = own;
+        memory.sender.send_after_save(cx, meta.outbox[earlier..].to_vec(), false);
+        memory.sender.release_after_save(cx, transaction.keys());
+        meta.note_use(cx.wall_ms(), self.0.delete_after());
+        if meta.is_closed {
+            meta.alarm_unix_ms = None;
             let last = codec::encode(&stored.state, MAX_LAST.0).unwrap_or_default();
-            cx.shared().inbox.desk().emit(closing_event(&last, A::STATE_VERSION), None);
+            cx.shared().inbox.serving_state().emit(closing_event(&last, A::STATE_VERSION), None);
             // No caller may get `Closed` before that is saved.
             cx.checkpoint_now();
         }
-        stored.actor = agenda;
+        stored.actor = meta;
     }
 }
 
 /// Whether a blank actor's handler has done anything beside changing the state.
 fn has_left_trace<A: Actor>(cx: &Cx, own: &ActorCx<A>) -> bool {
-    let Agenda { alarm_unix_ms, posted, is_closed, .. } = own.agenda;
+    let ActorMeta { alarm_unix_ms, posted, is_closed, .. } = own.meta;
     alarm_unix_ms.is_some()
         || posted > 0
         || is_closed

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::frame::{Format, FrameError};
 use crate::rules::branch::Header;
 use crate::rules::limits;
-use crate::rules::timeline::FlowRecord;
 
 const FORMAT: Format =
     Format { magic: *b"HOCP", version: 1, max_header: 64 << 10, max_body: limits::STATE };
@@ -69,10 +68,11 @@ pub(crate) fn peek(prefix: &[u8]) -> Option<Header> {
 
 /// The part of its last checkpoint that a store keeps for a cancelled flow or declared task: all of
 /// a small one, and otherwise enough for [`peek`]. None for other tasks. `handover.remains` does the same.
+#[cfg(any(test, feature = "testing"))]
 pub(crate) fn remains(checkpoint: &Bytes) -> Option<Bytes> {
     let is_kept = |header: &Header| header.trail.is_some() || header.declared.is_some();
     let (header, state) = inspect(checkpoint).ok().filter(|(header, _)| is_kept(header))?;
-    Some(match header.len as usize <= FlowRecord::MAX_RESULTS {
+    Some(match header.len as usize <= crate::rules::timeline::FlowRecord::MAX_RESULTS {
         true => checkpoint.clone(),
         false => Bytes::copy_from_slice(&checkpoint[..state.start]),
     })

@@ -18,7 +18,7 @@ const OVERHEAD: u64 = 1024;
 /// Keeps everything in memory, up to a bound in bytes. What it acknowledges is lost with the
 /// process; a task's replicas are what makes it outlive that.
 #[derive(Debug)]
-pub(crate) struct MemoryStore {
+pub(crate) struct MemoryCheckpoints {
     limit: u64,
     inner: Mutex<Inner>,
 }
@@ -31,7 +31,7 @@ struct Inner {
     used: u64,
 }
 
-impl MemoryStore {
+impl MemoryCheckpoints {
     /// The default bound: 1 GiB.
     pub(crate) const DEFAULT_LIMIT: u64 = 1 << 30;
 
@@ -42,7 +42,7 @@ impl MemoryStore {
     }
 }
 
-impl Default for MemoryStore {
+impl Default for MemoryCheckpoints {
     fn default() -> Self {
         Self::new(Self::DEFAULT_LIMIT)
     }
@@ -124,7 +124,7 @@ fn restore<V>(map: &mut BTreeMap<RunKey, V>, key: RunKey, value: Option<V>) {
     };
 }
 
-impl CheckpointStore for MemoryStore {
+impl CheckpointStore for MemoryCheckpoints {
     fn apply(&self, batch: Vec<Write>) -> Vec<Result<(), StoreError>> {
         let mut inner = self.inner.lock();
         batch.into_iter().map(|write| inner.apply(write, self.limit)).collect()
@@ -169,12 +169,12 @@ mod tests {
 
     #[test]
     fn it_does_what_every_store_must() {
-        conformance::all(&|| Box::new(MemoryStore::default()));
+        conformance::all(&|| Box::new(MemoryCheckpoints::default()));
     }
 
     #[test]
     fn it_is_bounded_and_frees_what_is_replaced() {
-        let store = MemoryStore::new(2 * 50_000);
+        let store = MemoryCheckpoints::new(2 * 50_000);
         for seq in 1..20 {
             store.write(put("one", 1, seq, &state(seq, 40_000))).unwrap();
         }
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn many_small_runs_are_bounded_too() {
-        let store = MemoryStore::new(1 << 20);
+        let store = MemoryCheckpoints::new(1 << 20);
         let taken = (0..10_000)
             .take_while(|n| store.write(put(&format!("t{n}"), 1, 1, &state(1, 1))).is_ok())
             .count();

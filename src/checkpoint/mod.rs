@@ -4,7 +4,7 @@
 //! it has acknowledged. What a write does to a run is decided in one place for all stores
 //! (`catalog`); they differ in where the bytes go:
 //!
-//! - [`MemoryStore`]: lost with the process, bounded in bytes.
+//! - [`MemoryCheckpoints`]: lost with the process, bounded in bytes.
 //! - `DurableStore` (feature `redb`): on disk when a write is acknowledged; keeps the checkpoint
 //!   before the newest one of each branch, and falls back to it, with a report, if the newest is
 //!   damaged.
@@ -40,7 +40,7 @@ use crate::rules::stored::{StoredDeaths, StoredEnd, StoredRun};
 #[cfg(feature = "redb")]
 pub(crate) use self::durable::DurableStore;
 pub(crate) use self::frame::FrameError;
-pub(crate) use self::memory::MemoryStore;
+pub(crate) use self::memory::MemoryCheckpoints;
 pub(crate) use self::worker::{Answer, Execution, Limits, QueueFull, Reply, Request, StoreWorker};
 
 /// Reduces a checkpoint to what its task cannot do without. None if it must be stored whole.

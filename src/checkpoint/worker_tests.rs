@@ -5,13 +5,13 @@ use std::sync::{Condvar, Mutex};
 
 use super::*;
 use crate::checkpoint::testing::{header, name, position, put, run as run_id, session, state};
-use crate::checkpoint::{Damage, MemoryStore};
+use crate::checkpoint::{Damage, MemoryCheckpoints};
 use crate::rules::stored::StoredRun;
 
 /// A memory store whose batches are counted, and wait for a permit each.
 #[derive(Debug)]
 struct Gated {
-    store: MemoryStore,
+    store: MemoryCheckpoints,
     permits: Mutex<usize>,
     changed: Condvar,
     batches: Mutex<sync::Sender<usize>>,
@@ -21,7 +21,7 @@ impl Gated {
     fn new() -> (Arc<Self>, sync::Receiver<usize>) {
         let (batches, seen) = sync::channel();
         let gated = Self {
-            store: MemoryStore::default(),
+            store: MemoryCheckpoints::default(),
             permits: Mutex::new(0),
             changed: Condvar::new(),
             batches: Mutex::new(batches),
@@ -95,7 +95,7 @@ async fn answers<T>(answers: &mut mpsc::Receiver<Answer<T>>) -> Vec<(T, Reply)> 
 #[tokio::test]
 async fn either_way_answers_in_order_what_it_did_in_order() {
     for execution in [Execution::Inline, Execution::Blocking(Handle::current())] {
-        let store = Arc::new(MemoryStore::default());
+        let store = Arc::new(MemoryCheckpoints::default());
         let (worker, mut receiver) = StoreWorker::new(store, execution, Limits::default());
         for (tag, request) in [
             load(1),
@@ -180,7 +180,7 @@ async fn a_full_queue_gives_the_request_back() {
 #[tokio::test]
 async fn a_write_over_the_bound_of_bytes_passes_alone() {
     let limits = Limits { requests: 4, bytes: 1000 };
-    let store = Arc::new(MemoryStore::default());
+    let store = Arc::new(MemoryCheckpoints::default());
     let (worker, mut receiver) =
         StoreWorker::new(store, Execution::Blocking(Handle::current()), limits);
     worker.submit(0, write(1, 5000)).unwrap();
@@ -192,7 +192,7 @@ async fn a_write_over_the_bound_of_bytes_passes_alone() {
 #[tokio::test]
 async fn inline_takes_nothing_more_until_its_answers_are_read() {
     let limits = Limits { requests: 2, ..Limits::default() };
-    let store = Arc::new(MemoryStore::default());
+    let store = Arc::new(MemoryCheckpoints::default());
     let (worker, mut receiver) = StoreWorker::new(store.clone(), Execution::Inline, limits);
     worker.submit(1, write(1, 1)).unwrap();
     worker.submit(2, write(2, 1)).unwrap();

@@ -47,7 +47,7 @@ impl Engine {
         let cx = self.cx();
         if let Ok(node) = cx.node().map(|node| node.downgrade()) {
             let release = move || drop(node.upgrade().inspect(|node| node.release_keys(&keys)));
-            cx.shared().inbox.desk().after_save(release);
+            cx.shared().inbox.serving_state().after_save(release);
         }
     }
 }

@@ -17,7 +17,7 @@ use super::journal::{EntryKind, Failures, Stage};
 use super::{StepCx, StepError};
 use crate::clock::ms;
 use crate::error::{Error, Result, one_line};
-use crate::post::AttemptEvents;
+use crate::messaging::AttemptEvents;
 use crate::rules::claim::Claim;
 use crate::rules::limits;
 use crate::task::Wait;
@@ -200,7 +200,7 @@ impl Engine {
                     },
                 }
                 if ended.len() > before {
-                    shared.inbox.desk().keep_events(events.id);
+                    shared.inbox.serving_state().keep_events(events.id);
                 }
             }
         }
@@ -224,7 +224,7 @@ impl Engine {
         let (options, path) = (item.options, item.path.clone());
         let cx = self.cx();
         let _joined = (path == options.path).then(|| cx.waiting(Wait::Joined));
-        let events = cx.shared().inbox.desk().begin_attempt();
+        let events = cx.shared().inbox.serving_state().begin_attempt();
         let result =
             self.attempt(options, &path, (number, Some(events.id)), |s| item.start(s)).await;
         (item, result, events)

@@ -18,9 +18,9 @@ use super::journal::{EntryKind, Stage, UNDO};
 use super::watch::{Role, Watch};
 use super::{Call, FlowCx, StepErrorKind, Storable, kind};
 use crate::error::{Error, Result};
+use crate::messaging::AttemptId;
 use crate::mutex::Mutex;
 use crate::node::Transaction;
-use crate::post::AttemptId;
 use crate::task::carried::Carried;
 use crate::task::rate_waits::RateWaits;
 use crate::task::survey::Survey;
@@ -151,7 +151,7 @@ impl StepCx {
             };
             let has_new_round = is_new && self.engine.renew_asks(&self.path, &self.asks);
             if let Some(attempt) = self.cx.concurrent.filter(|_| is_new) {
-                self.cx.shared().inbox.desk().keep_events(attempt);
+                self.cx.shared().inbox.serving_state().keep_events(attempt);
             }
             self.cx.lift_protection();
             if has_siblings && self.cx.winds_down() {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
-use crate::rate::Seldom;
+use crate::rate::LogThrottle;
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 
@@ -73,9 +73,9 @@ pub(super) struct Screen {
     /// clock that is set while the node runs changes nothing.
     origin: (u64, Time),
     /// One digest can hold thousands of bad ids, and each comes again with every round.
-    implausible: Seldom,
-    full: Seldom,
-    nearly_full: Seldom,
+    implausible: LogThrottle,
+    full: LogThrottle,
+    nearly_full: LogThrottle,
 }
 
 struct Seen {
@@ -91,7 +91,7 @@ struct Seen {
 /// The entries of a message's digest that are left, and those that are not.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Screened {
-    pub(super) shown: Vec<Shown>,
+    pub(super) shown: Vec<DigestEntry>,
     pub(super) declined: Vec<Declined>,
     /// Some of these may live: who catches up does not know everybody yet.
     pub(super) undecided: bool,
@@ -99,7 +99,7 @@ pub(super) struct Screened {
 
 /// One entry of a digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Shown {
+pub(super) struct DigestEntry {
     pub(super) id: ChitchatId,
     pub(super) version: u64,
 }
@@ -114,9 +114,9 @@ impl Screen {
             limit,
             beat,
             origin: (unix_ms, now),
-            implausible: Seldom::default(),
-            full: Seldom::default(),
-            nearly_full: Seldom::default(),
+            implausible: LogThrottle::default(),
+            full: LogThrottle::default(),
+            nearly_full: LogThrottle::default(),
         }
     }
 
@@ -178,7 +178,7 @@ impl Screen {
             version.serialize(&mut digest);
             kept += 1;
             if !declines {
-                screened.shown.push(Shown { id, version });
+                screened.shown.push(DigestEntry { id, version });
             }
         }
         if step(message) == Step::SynAck {
@@ -414,7 +414,11 @@ pub(super) mod tests {
 
     impl Screen {
         /// The word of others.
-        fn receive(&mut self, message: &mut Vec<u8>, now: Time) -> Result<Vec<Shown>, Rejected> {
+        fn receive(
+            &mut self,
+            message: &mut Vec<u8>,
+            now: Time,
+        ) -> Result<Vec<DigestEntry>, Rejected> {
             let somebody = SessionId::new(NodeId::new("somebody").unwrap(), Uuid::from_u128(1));
             self.check(message, &somebody, now).map(|screened| screened.shown)
         }

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::rules::time::Time;
 
 use super::declined::Declined;
-use super::digest::Shown;
+use super::digest::DigestEntry;
 
 pub(super) const MAX_SYN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,9 +28,9 @@ const IN_VAIN: u32 = 20;
 const IDLE_PEER_TTL: Duration = Duration::from_secs(60);
 
 /// A summary of the versions in a digest; heartbeats do not bear on what is answered.
-pub(super) fn versions(shown: &[Shown]) -> u64 {
+pub(super) fn versions(shown: &[DigestEntry]) -> u64 {
     let mut hash = Xxh3Default::new();
-    for Shown { id, version } in shown {
+    for DigestEntry { id, version } in shown {
         hash.update(id.node_id.as_bytes());
         hash.write_u64(id.generation_id);
         hash.write_u64(*version);

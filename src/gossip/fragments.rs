@@ -272,7 +272,7 @@ mod tests {
 
     use crate::rules::ids::NodeId;
 
-    use super::super::kept::{Kept, Resend};
+    use super::super::retransmit::{Resend, RetransmitBuffer};
     use super::*;
 
     fn session(number: u128) -> SessionId {
@@ -422,7 +422,7 @@ mod tests {
         let mut reassembly = Reassembly::new(1 << 20, 1 << 20);
         let text = text(60_000);
         let plan = split(text.len(), 1300);
-        let mut kept = Kept::new(1 << 20);
+        let mut kept = RetransmitBuffer::new(1 << 20);
         kept.keep(address(), 1, text.clone().into(), plan, at(0));
         // Questions get lost as well.
         let mut arrived = (0u32..).map(|i| i.wrapping_mul(2_654_435_761) >> 31 == 1);
@@ -469,7 +469,7 @@ mod tests {
         ) {
             let text = text(len);
             let plan = split(len, 1300);
-            let mut kept = Kept::new(1 << 20);
+            let mut kept = RetransmitBuffer::new(1 << 20);
             kept.keep(address(), 7, text.clone().into(), plan, at(0));
             let mut reassembly = Reassembly::new(1 << 20, 1 << 20);
             let mut whole = None;

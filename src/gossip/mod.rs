@@ -1,9 +1,10 @@
 //! Gossip: who is there, and what every node publishes, over chitchat.
 //!
-//! Nothing outside this module knows chitchat. Data flows one way: the *pump* owns the socket, encrypts and decrypts
+//! Nothing outside this module knows chitchat. Data flows one way: the *socket task* owns the socket, encrypts and decrypts
 //! datagrams, answers probes and puts fragments together; the *runner* owns the engine, writes this node's pages into
 //! it and reads the other nodes' pages out of it; both report to the node as [`GossipEvent`]s.
 
+mod address_book;
 mod catchup;
 mod declined;
 mod digest;
@@ -11,21 +12,20 @@ mod encryption;
 mod exchange;
 mod fragments;
 mod header;
-mod kept;
 mod pace;
 mod pages;
 mod peers;
-mod places;
-mod pump;
 mod push;
 mod reader;
 mod rejected;
 mod replay;
+mod retransmit;
 mod runner;
 mod shared;
+mod socket_task;
+mod supervisor;
 mod transport;
 mod view;
-mod watch;
 
 #[cfg(test)]
 mod tests;
@@ -113,7 +113,7 @@ pub(crate) struct GossipLimits {
     pub(crate) page_bytes: usize,
     /// Pages per table to begin with: 16 to the power of this.
     pub(crate) page_digits: u8,
-    /// Messages waiting between the pump and the engine, in each direction. The engine takes as many at once.
+    /// Messages waiting between the socket task and the engine, in each direction. The engine takes as many at once.
     pub(crate) queue: usize,
 }
 
@@ -496,7 +496,7 @@ impl Gossip {
     /// What drives the engine panics at its next turn.
     #[cfg(test)]
     pub(crate) fn doom(&self) {
-        self.shared.doomed.lock().replace(watch::Part::Runner);
+        self.shared.doomed.lock().replace(supervisor::Part::Runner);
     }
 
     /// Stops and waits until everything has ended. To peers this is silence: say goodbye before.

@@ -1,6 +1,6 @@
 //! The sessions from which datagrams have arrived, and the address of each.
 //!
-//! What a session advertises is believed once an echo has come from there (see [`Places`]). Until
+//! What a session advertises is believed once an echo has come from there (see [`AddressBook`]). Until
 //! then it is reached where its own datagrams come from, if that is verified. So a peer behind NAT or
 //! in a container, whose datagrams bear another source than it advertises, is reached at both, and a
 //! peer that advertises somebody else's address directs nothing there but probes.
@@ -13,14 +13,14 @@ use ipnet::IpNet;
 
 use crate::net::NetworkLimits;
 use crate::planted::{Bug, planted};
-use crate::rate::{Rate, Seldom, Sources};
+use crate::rate::{LogThrottle, Rate, Sources};
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 use crate::rules::timing::Timing;
 
+use super::address_book::AddressBook;
 use super::header::{Echo, Header};
 use super::pace::Pace;
-use super::places::Places;
 use super::rejected::Rejected;
 use super::replay::Window;
 
@@ -41,10 +41,10 @@ const DATAGRAM: u32 = 1400;
 pub(super) struct Peers {
     own: SessionId,
     sessions: BTreeMap<SessionId, Contact>,
-    places: Places,
+    address_book: AddressBook,
     strangers: Sources,
     /// What sessions advertise.
-    adverts: BTreeMap<SessionId, Advert>,
+    adverts: BTreeMap<SessionId, AdvertisedAddress>,
     /// Where they may.
     within: Vec<IpNet>,
     book: BTreeMap<SessionId, Entry>,
@@ -53,7 +53,7 @@ pub(super) struct Peers {
     /// Sessions whose advertised address has been confirmed since this was last asked for.
     located: BTreeMap<SessionId, SocketAddr>,
     /// About adverts that are not used.
-    outside: Seldom,
+    outside: LogThrottle,
     limit: usize,
     silent_after: Duration,
     /// How long an unverified session counts as news: the most that replays can feign (X2).
@@ -87,7 +87,7 @@ struct Entry {
 }
 
 /// What a session says of where it is.
-struct Advert {
+struct AdvertisedAddress {
     address: SocketAddr,
     since: Time,
     seen: Time,
@@ -138,14 +138,19 @@ impl Peers {
         Self {
             own,
             sessions: BTreeMap::new(),
-            places: Places::new(limit * 3, silent_after, Pace::new(network.probes, now), peer),
+            address_book: AddressBook::new(
+                limit * 3,
+                silent_after,
+                Pace::new(network.probes, now),
+                peer,
+            ),
             strangers: Sources::new(stranger, strangers, now),
             adverts: BTreeMap::new(),
             within,
             book: BTreeMap::new(),
             retired: BTreeMap::new(),
             located: BTreeMap::new(),
-            outside: Seldom::default(),
+            outside: LogThrottle::default(),
             limit,
             silent_after,
             trust: timing.silence_floor,
@@ -156,23 +161,23 @@ impl Peers {
 
     /// Whether a datagram may be looked at. Asked before anything is decrypted or allocated for it.
     pub(super) fn admit(&mut self, from: SocketAddr, bytes: usize, now: Time) -> bool {
-        let known = self.places.admit(from, bytes, now);
+        let known = self.address_book.admit(from, bytes, now);
         known.unwrap_or_else(|| self.strangers.admit(from.ip(), bytes, now))
     }
 
     /// Never to be probed.
     pub(super) fn add_own_address(&mut self, address: SocketAddr) {
-        self.places.add_own(address);
+        self.address_book.add_own(address);
     }
 
     /// To be probed for ever.
     pub(super) fn add_seed(&mut self, address: SocketAddr, now: Time) {
-        self.places.add_seed(address, now);
+        self.address_book.add_seed(address, now);
     }
 
     /// Probe this address at the next opportunity.
     pub(super) fn probe(&mut self, address: SocketAddr, now: Time) {
-        self.places.hasten(address, now);
+        self.address_book.hasten(address, now);
     }
 
     /// A session that was reached at this address, in this process's life or before.
@@ -191,12 +196,12 @@ impl Peers {
             }
         }
         let old = self.book.insert(session.clone(), Entry { address, seen: now });
-        self.places.add(address, Some(session), now);
+        self.address_book.add(address, Some(session), now);
         // A source that was good until its session's own address was known.
         if let Some(old) = old.map(|entry| entry.address).filter(|old| *old != address)
             && !self.book.values().any(|entry| entry.address == old)
         {
-            self.places.leave_alone(old);
+            self.address_book.leave_alone(old);
         }
     }
 
@@ -217,7 +222,7 @@ impl Peers {
             self.adverts.remove(&silent);
         }
         let allowed = self.may_advertise(session, address.ip());
-        let advert = self.adverts.entry(session.clone()).or_insert(Advert {
+        let advert = self.adverts.entry(session.clone()).or_insert(AdvertisedAddress {
             address,
             since: now,
             seen: now,
@@ -232,11 +237,11 @@ impl Peers {
             if let Some(entry) = self.book.get_mut(session) {
                 entry.seen = now;
             }
-        } else if self.places.is_there(address, session) {
+        } else if self.address_book.is_there(address, session) {
             self.confirm(session, address, now);
         } else if allowed {
-            self.places.add(address, Some(session), now);
-            self.places.renew(address, now);
+            self.address_book.add(address, Some(session), now);
+            self.address_book.renew(address, now);
         } else if known != Some(address) {
             Rejected::Advertised.count();
             if let Some(unsaid) = self.outside.speak(now) {
@@ -290,7 +295,7 @@ impl Peers {
         self.book.remove(session);
         self.adverts.remove(session);
         self.located.remove(session);
-        self.places.forget(session);
+        self.address_book.forget(session);
     }
 
     /// Everybody remembered, by session.
@@ -311,7 +316,10 @@ impl Peers {
     fn reach(&self, session: &SessionId) -> Option<SocketAddr> {
         let advert = self.adverts.get(session).map(|advert| advert.address);
         let source = self.sessions.get(session).and_then(|peer| peer.address);
-        advert.into_iter().chain(source).find(|address| self.places.is_there(*address, session))
+        advert
+            .into_iter()
+            .chain(source)
+            .find(|address| self.address_book.is_there(*address, session))
     }
 
     /// The addresses of the sessions that were seen recently.
@@ -341,7 +349,7 @@ impl Peers {
     /// Where to send what is meant for this address: there, if somebody has proved to be there, or
     /// where else the session that is said to be there has proved to be.
     pub(super) fn route(&self, to: SocketAddr) -> Option<SocketAddr> {
-        match self.places.session_at(to)? {
+        match self.address_book.session_at(to)? {
             (_, true) => Some(to),
             (session, false) => self.reach(session),
         }
@@ -349,7 +357,7 @@ impl Peers {
 
     /// What to echo in a datagram that is about to go to `to` with `counter`.
     pub(super) fn sending(&mut self, to: SocketAddr, counter: u64, now: Time) -> Option<Echo> {
-        let session = self.places.sending(to, counter, now)?;
+        let session = self.address_book.sending(to, counter, now)?;
         let peer = self.sessions.get_mut(session)?;
         peer.unechoed.get_or_insert((counter, now));
         Some(Echo { nonce: session.nonce, counter: peer.window.highest() })
@@ -381,14 +389,15 @@ impl Peers {
             return Err(Rejected::Replayed);
         }
         // Not before: whoever writes a peer's address on forgeries or recordings must not spend its share.
-        if !self.places.charge(from, bytes, now) {
+        if !self.address_book.charge(from, bytes, now) {
             return Err(Rejected::Rate);
         }
         let echo = header.echo.map(|echo| echo.counter).filter(|counter| *counter <= sent);
         let silence = now.since(peer.last_seen);
-        peer.returning |= silence > self.silent_after && self.places.is_missed(from, now)
+        peer.returning |= silence > self.silent_after && self.address_book.is_missed(from, now)
             || silence > self.silent_after * 5;
-        let verified = self.places.on_datagram(from, session, echo, now).ok_or(Rejected::Limit)?;
+        let verified =
+            self.address_book.on_datagram(from, session, echo, now).ok_or(Rejected::Limit)?;
         peer.last_seen = now;
         if verified {
             peer.address = Some(from);
@@ -418,7 +427,7 @@ impl Peers {
             self.place(session, from, now);
         }
         if accepted.returned {
-            self.places.sweep(now);
+            self.address_book.sweep(now);
         }
         Ok(accepted)
     }
@@ -433,7 +442,7 @@ impl Peers {
                 // The source differs from the advertised address, as behind NAT. The advertised one lasts longer.
                 let address = advert.address;
                 self.remember(session, address, now);
-                self.places.on_seen_elsewhere(address, now);
+                self.address_book.on_seen_elsewhere(address, now);
             }
             _ => self.remember(session, from, now),
         }
@@ -477,7 +486,7 @@ impl Peers {
             .map(|(session, _)| session.clone())
             .ok_or(Rejected::Limit)?;
         self.sessions.remove(&oldest);
-        self.places.forget(&oldest);
+        self.address_book.forget(&oldest);
         Ok(())
     }
 
@@ -487,7 +496,7 @@ impl Peers {
             self.tidied = now;
             self.tidy(now);
         }
-        self.places.due(now)
+        self.address_book.due(now)
     }
 
     /// Forgets what is remembered for long enough.
@@ -497,7 +506,7 @@ impl Peers {
         self.retired.retain(|_, at| now.since(*at) <= self.remember);
         let remembered: BTreeSet<SocketAddr> =
             self.book.values().map(|entry| entry.address).collect();
-        self.places.tidy(&remembered, now);
+        self.address_book.tidy(&remembered, now);
     }
 }
 

@@ -70,7 +70,6 @@ impl Rejected {
     }
 
     pub(super) fn count(self) {
-        metrics::counter!("handover_gossip_rejected_total", "reason" => self.reason())
-            .increment(1);
+        metrics::counter!("handover_gossip_rejected_total", "reason" => self.reason()).increment(1);
     }
 }

@@ -21,17 +21,17 @@ use crate::rules::record::{Load, NodeRecord};
 use crate::rules::timing::Timing;
 
 use super::catchup::{self, CatchUp};
-use super::digest::{Screen, Shown, Step};
+use super::digest::{DigestEntry, Screen, Step};
 use super::encryption::Cipher;
 use super::exchange::Exchanges;
 use super::pages::{PageKey, Pages};
 use super::peers::Peers;
-use super::pump::{Ends, Port, Pump};
 use super::push::{self, Push};
 use super::shared::Shared;
-use super::transport::{ChannelTransport, LARGE, Note, Outbound};
+use super::socket_task::{ChannelEnds, Port, SocketTask};
+use super::supervisor::{Part, Supervisor, outcome};
+use super::transport::{ChannelTransport, LARGE, Outbound, TrafficNote};
 use super::view::{self, View};
-use super::watch::{Part, Watch, outcome};
 use super::{GossipConfig, GossipEvent};
 
 /// Changes within this time travel together.
@@ -103,14 +103,14 @@ pub(super) fn start(
         notes: notes.clone(),
         queue: limits.queue,
     };
-    let ends = Ends {
+    let ends = ChannelEnds {
         outbound: outbound_end,
         inbox: Arc::clone(&transport.inbox),
         notes,
         events: events.clone(),
     };
     let port = Port { network: Arc::clone(&config.network), local, socket: Some(socket) };
-    let pump = Pump::new(
+    let socket_task = SocketTask::new(
         Arc::clone(&shared),
         config.session.clone(),
         port,
@@ -136,14 +136,14 @@ pub(super) fn start(
         expected_version: 0,
         catch_up: CatchUp::default(),
     };
-    (shared, tokio::spawn(runner.run(pump)))
+    (shared, tokio::spawn(runner.run(socket_task)))
 }
 
 struct Runner {
     shared: Arc<Shared>,
     config: GossipConfig,
     transport: ChannelTransport,
-    notes: mpsc::Receiver<Note>,
+    notes: mpsc::Receiver<TrafficNote>,
     events: mpsc::Sender<GossipEvent>,
     cancel: CancellationToken,
     view: View,
@@ -174,18 +174,18 @@ enum End {
 type Termination = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 
 impl Runner {
-    async fn run(mut self, pump: Pump) {
-        // However this task ends, the pump ends with it, and with both the stream of events.
+    async fn run(mut self, socket_task: SocketTask) {
+        // However this task ends, the socket task ends with it, and with both the stream of events.
         let _stop = self.cancel.clone().drop_guard();
-        let mut pump = tokio::spawn(pump.keep(self.watch()));
+        let mut socket_task = tokio::spawn(socket_task.keep(self.watch()));
         let mut watch = self.watch();
         loop {
             watch.begin();
-            match self.run_engine(&mut pump).await {
+            match self.run_engine(&mut socket_task).await {
                 End::Told => {
                     // Polled to its end already, it must not be awaited again.
-                    if !pump.is_finished() {
-                        let _ = pump.await;
+                    if !socket_task.is_finished() {
+                        let _ = socket_task.await;
                     }
                     return;
                 }
@@ -207,18 +207,18 @@ impl Runner {
         }
     }
 
-    fn watch(&self) -> Watch {
-        Watch::new(Arc::clone(&self.shared.clock), self.cancel.clone(), self.events.clone())
+    fn watch(&self) -> Supervisor {
+        Supervisor::new(Arc::clone(&self.shared.clock), self.cancel.clone(), self.events.clone())
     }
 
     /// One life of the engine.
-    async fn run_engine(&mut self, pump: &mut JoinHandle<()>) -> End {
+    async fn run_engine(&mut self, socket_task: &mut JoinHandle<()>) -> End {
         let handle = match outcome(self.spawn_engine()).await {
             Ok(Ok(handle)) => handle,
             Ok(Err(error)) => return End::Of(Part::Engine, error.to_string()),
             Err(panic) => return End::Of(Part::Runner, panic),
         };
-        let end = outcome(self.drive(&handle, pump)).await;
+        let end = outcome(self.drive(&handle, socket_task)).await;
         handle.abort();
         end.unwrap_or_else(|panic| End::Of(Part::Runner, panic))
     }
@@ -262,7 +262,7 @@ impl Runner {
         spawn_chitchat(config, values, &self.transport).await
     }
 
-    async fn drive(&mut self, handle: &ChitchatHandle, pump: &mut JoinHandle<()>) -> End {
+    async fn drive(&mut self, handle: &ChitchatHandle, socket_task: &mut JoinHandle<()>) -> End {
         let shared = Arc::clone(&self.shared);
         shared.engine.lock().replace(handle.chitchat());
         let cancel = self.cancel.clone();
@@ -277,7 +277,7 @@ impl Runner {
         loop {
             tokio::select! {
                 () = cancel.cancelled() => return End::Told,
-                ended = &mut *pump => return match ended {
+                ended = &mut *socket_task => return match ended {
                     _ if cancel.is_cancelled() => End::Told,
                     Ok(()) => End::Lost("the task that owns the socket has ended".into()),
                     Err(error) => End::Lost(error.to_string()),
@@ -425,20 +425,20 @@ impl Runner {
     }
 
     /// Takes in this note and those that wait behind it.
-    async fn note(&mut self, handle: &ChitchatHandle, first: Note) {
+    async fn note(&mut self, handle: &ChitchatHandle, first: TrafficNote) {
         let now = self.shared.clock.boot();
         let mut processed = Vec::new();
         let mut next = Some(first);
         while let Some(note) = next {
             match note {
-                Note::Returned(address) => {
+                TrafficNote::Returned(address) => {
                     if self.catch_up.returned(address, now) {
                         self.gossip(handle, address);
                     }
                 }
-                Note::Processed(message) => processed.push(message),
-                Note::Behind(address) => self.catch_up.has_more(address),
-                Note::Unanswered(by) => self.tell(GossipEvent::Unanswered { by }).await,
+                TrafficNote::Processed(message) => processed.push(message),
+                TrafficNote::Behind(address) => self.catch_up.has_more(address),
+                TrafficNote::Unanswered(by) => self.tell(GossipEvent::Unanswered { by }).await,
             }
             next = self.notes.try_recv().ok();
         }
@@ -491,8 +491,7 @@ impl Runner {
         let one_way = self.shared.peers.lock().one_way(now);
         for (direction, count) in [("unechoed", one_way.unechoed), ("unheard", one_way.second_hand)]
         {
-            metrics::gauge!("handover_gossip_one_way", "direction" => direction)
-                .set(count as f64);
+            metrics::gauge!("handover_gossip_one_way", "direction" => direction).set(count as f64);
         }
         let lately = now.back(self.config.timing.silence_floor);
         self.shared.screen.lock().set_clock(self.shared.clock.wall_ms(), now);
@@ -564,7 +563,10 @@ pub(super) fn failure_detector(timing: &Timing) -> FailureDetectorConfig {
 }
 
 /// The next note, but not before `rested`. Cancel-safe.
-async fn next_note(notes: &mut mpsc::Receiver<Note>, rested: Instant) -> Option<Note> {
+async fn next_note(
+    notes: &mut mpsc::Receiver<TrafficNote>,
+    rested: Instant,
+) -> Option<TrafficNote> {
     // A timer that is due still waits for the next tick of the wheel.
     if rested > Instant::now() {
         tokio::time::sleep_until(rested).await;
@@ -583,11 +585,11 @@ fn rest(peers: usize) -> Duration {
 
 /// How many versions a peer has shown that the engine does not hold, of nodes that it would take: it
 /// refuses corpses that it has forgotten.
-async fn missing(handle: &ChitchatHandle, shown: &[Shown]) -> u64 {
+async fn missing(handle: &ChitchatHandle, shown: &[DigestEntry]) -> u64 {
     let chitchat = handle.chitchat();
     let chitchat = chitchat.lock().await;
     let states = chitchat.node_states();
-    shown.iter().fold(0, |missing, Shown { id, version }| {
+    shown.iter().fold(0, |missing, DigestEntry { id, version }| {
         let held = states.get(id).map_or(*version, |state| state.max_version());
         missing.saturating_add(version.saturating_sub(held))
     })

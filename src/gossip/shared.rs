@@ -1,4 +1,4 @@
-//! What the handle, the pump and the runner share. Every lock is held for a few lines, never across
+//! What the handle, the socket task and the runner share. Every lock is held for a few lines, never across
 //! an await.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +45,7 @@ pub(super) struct Shared {
     pub(super) engine: Mutex<Option<std::sync::Arc<tokio::sync::Mutex<chitchat::Chitchat>>>>,
     /// The part that panics at its next turn.
     #[cfg(test)]
-    pub(super) doomed: Mutex<Option<super::watch::Part>>,
+    pub(super) doomed: Mutex<Option<super::supervisor::Part>>,
 }
 
 /// What this node's datagrams say.
@@ -96,7 +96,7 @@ impl Shared {
 
     /// Panics if a test has asked for this part to fail.
     #[cfg(test)]
-    pub(super) fn trip(&self, part: super::watch::Part) {
+    pub(super) fn trip(&self, part: super::supervisor::Part) {
         let doomed = self.doomed.lock().take_if(|doomed| *doomed == part);
         assert!(doomed.is_none(), "a test wants it");
     }

@@ -1,4 +1,4 @@
-//! chitchat's view of the network: two bounded channels to the pump.
+//! chitchat's view of the network: two bounded channels to the socket task.
 //!
 //! The engine awaits `send` inside its gossip loop and drops `recv` whenever something else happens
 //! first; channels make the one never wait and the other safe to drop.
@@ -19,7 +19,7 @@ use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 
 use super::declined::decline;
-use super::digest::{Shown, Step, step};
+use super::digest::{DigestEntry, Step, step};
 use super::exchange::{Ask, versions};
 use super::push::Base;
 use super::rejected::Rejected;
@@ -30,7 +30,7 @@ pub(super) struct Inbound {
     pub(super) from: SocketAddr,
     pub(super) session: SessionId,
     pub(super) message: Vec<u8>,
-    pub(super) shown: Vec<Shown>,
+    pub(super) shown: Vec<DigestEntry>,
     pub(super) undecided: bool,
 }
 
@@ -41,17 +41,16 @@ pub(super) struct Outbound {
 }
 
 impl Outbound {
-    /// Drops the message if the pump is behind.
-    pub(super) fn queue(self, pump: &mpsc::Sender<Self>) {
-        if pump.try_send(self).is_err() {
-            metrics::counter!("handover_gossip_dropped_total", "what" => "outgoing")
-                .increment(1);
+    /// Drops the message if the socket task is behind.
+    pub(super) fn queue(self, socket_task: &mpsc::Sender<Self>) {
+        if socket_task.try_send(self).is_err() {
+            metrics::counter!("handover_gossip_dropped_total", "what" => "outgoing").increment(1);
         }
     }
 }
 
 /// What the runner has to know of the traffic. Lost while it is behind: rounds make up for it.
-pub(super) enum Note {
+pub(super) enum TrafficNote {
     /// The engine has taken a message in.
     Processed(Processed),
     /// A peer is reachable again, so the engine should gossip with it at once.
@@ -69,7 +68,7 @@ pub(super) struct Processed {
     /// The session whose changes the message has carried, if it was a push.
     pub(super) pushed: Option<ChitchatId>,
     pub(super) len: usize,
-    pub(super) shown: Vec<Shown>,
+    pub(super) shown: Vec<DigestEntry>,
     pub(super) undecided: bool,
 }
 
@@ -79,7 +78,7 @@ pub(super) const LARGE: usize = 32 << 10;
 /// An overloaded node begins fewer exchanges, but one in each round (Rule 37).
 const MAX_EXCHANGE_DELAY: Duration = Duration::from_millis(250);
 
-/// Where the pump delivers: replaced when the engine starts afresh.
+/// Where the socket task delivers: replaced when the engine starts afresh.
 pub(super) type Inbox = Arc<Mutex<Option<mpsc::Sender<Inbound>>>>;
 
 /// Opens the engine's end of the channels.
@@ -87,7 +86,7 @@ pub(super) struct ChannelTransport {
     pub(super) shared: Arc<Shared>,
     pub(super) outbound: mpsc::Sender<Outbound>,
     pub(super) inbox: Inbox,
-    pub(super) notes: mpsc::Sender<Note>,
+    pub(super) notes: mpsc::Sender<TrafficNote>,
     pub(super) queue: usize,
 }
 
@@ -116,7 +115,7 @@ struct ChannelSocket {
     inbound: mpsc::Receiver<Inbound>,
     /// The messages that were taken from `inbound` together, newest first.
     batch: Vec<Inbound>,
-    notes: mpsc::Sender<Note>,
+    notes: mpsc::Sender<TrafficNote>,
     /// What the engine is taking in: it answers before it asks for the next message.
     processing: Option<Processed>,
     /// When this node last began an exchange.
@@ -124,7 +123,7 @@ struct ChannelSocket {
 }
 
 impl ChannelSocket {
-    /// Returns the next message, or `None` if the pump has ended. Cancel-safe.
+    /// Returns the next message, or `None` if the socket task has ended. Cancel-safe.
     ///
     /// Skips a SYN if a newer one of its sender waits. Each answer would carry the same digest, and
     /// draw the same delta, so a slow node would fall further behind with every backlog.
@@ -153,7 +152,7 @@ impl Socket for ChannelSocket {
         if self.shared.is_fenced() {
             return Ok(());
         }
-        // Where nobody has proved to be, nothing is sent but the pump's probes.
+        // Where nobody has proved to be, nothing is sent but the socket task's probes.
         let Some(to) = self.shared.peers.lock().route(to) else {
             return Ok(());
         };
@@ -173,7 +172,7 @@ impl Socket for ChannelSocket {
             if ask == Ask::InVain
                 && self.shared.peers.lock().seen_within(now, silence).contains(&to)
             {
-                let _ = self.notes.try_send(Note::Unanswered(to));
+                let _ = self.notes.try_send(TrafficNote::Unanswered(to));
             }
         } else if let Some(answered) = &self.processing {
             let len = message.serialized_len();
@@ -195,11 +194,11 @@ impl Socket for ChannelSocket {
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         if let Some(processed) = self.processing.take() {
-            let _ = self.notes.try_send(Note::Processed(processed));
+            let _ = self.notes.try_send(TrafficNote::Processed(processed));
         }
         loop {
             let Some(inbound) = self.next().await else {
-                anyhow::bail!("the datagram pump has ended");
+                anyhow::bail!("the socket task has ended");
             };
             let step = step(&inbound.message);
             let now = self.shared.clock.boot();
@@ -215,7 +214,7 @@ impl Socket for ChannelSocket {
             }
             let base = Base::of(&inbound.message);
             if base.as_ref().is_some_and(|base| self.lacks(base)) {
-                let _ = self.notes.try_send(Note::Behind(inbound.from));
+                let _ = self.notes.try_send(TrafficNote::Behind(inbound.from));
                 continue;
             }
             match ChitchatMessage::deserialize(&mut &inbound.message[..]) {

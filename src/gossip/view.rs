@@ -20,7 +20,7 @@ use crate::rules::record::{Load, NodeRecord};
 use crate::rules::time::Time;
 use crate::rules::timing::Timing;
 
-use super::digest::Shown;
+use super::digest::DigestEntry;
 use super::pages::PageKey;
 use super::reader::{Change, Reader};
 use super::{GossipEvent, Table};
@@ -326,14 +326,14 @@ impl View {
     pub(super) fn shown(
         &mut self,
         from: &SessionId,
-        shown: &[Shown],
+        shown: &[DigestEntry],
         now: Time,
     ) -> Vec<GossipEvent> {
         let mut events = Vec::new();
         if self.sessions.values().all(|session| session.complete) {
             return events;
         }
-        for Shown { id, version } in shown {
+        for DigestEntry { id, version } in shown {
             let Some(of) = session_of(id) else {
                 continue;
             };

@@ -10,7 +10,7 @@ use crate::rules::ids::{Kind, Name};
 /// The decoder counts each level twice. Most JSON parsers accept 100 levels.
 const MAX_DEPTH: usize = 200;
 
-/// A task's own data, which may hold secrets. See [`AnyTask::data`](crate::AnyTask::data).
+/// A task's own data, which may hold secrets. See [`AnyTask::data`](crate::tasks::AnyTask::data).
 ///
 /// Binary values appear as `"<12 bytes>"`, except that 16 bytes appear as a UUID.
 ///

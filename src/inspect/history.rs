@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::rules::forward_compat::{self, grows};
 use crate::rules::ids::{Name, NodeId};
-use crate::rules::io::Cause;
-use crate::rules::later::{self, grows};
+use crate::rules::interface::Cause;
 use crate::rules::limits;
 
 /// One entry of the history.
@@ -57,7 +57,7 @@ pub enum Happened {
         /// The new owner.
         to: NodeId,
         /// Why the task moved.
-        #[serde(deserialize_with = "later::known")]
+        #[serde(deserialize_with = "forward_compat::known")]
         cause: Cause,
         /// How long no node ran the task, or `None` if the gap was not measured.
         gap_ms: Option<u64>,
@@ -92,14 +92,14 @@ pub enum Happened {
     #[non_exhaustive]
     Halted {
         /// The task's new state.
-        #[serde(deserialize_with = "later::known")]
-        state: crate::TaskState,
+        #[serde(deserialize_with = "forward_compat::known")]
+        state: crate::registry::TaskState,
         /// The cause.
         #[serde(deserialize_with = "limits::text::<_, { limits::TEXT }>")]
         why: String,
     },
-    /// A command was sent through [`AnyTask`](crate::AnyTask) or
-    /// [`Node::order`](crate::Node::order).
+    /// A command was sent through [`AnyTask`](crate::tasks::AnyTask) or
+    /// `handover drain` and the like.
     #[non_exhaustive]
     Ordered {
         /// The command, such as "pause", "cancel" or "drain".
@@ -171,7 +171,7 @@ pub struct HistoryQuery {
     /// Only conflicts.
     pub conflicts: bool,
     /// The maximum number of entries to return, starting with the newest. The default is 200, and
-    /// the limit is [`HistoryQuery::MAX_LIMIT`].
+    /// the limit is `HistoryQuery::MAX_LIMIT`.
     pub limit: usize,
 }
 
@@ -186,7 +186,7 @@ impl Default for HistoryQuery {
     }
 }
 
-/// The result of a [`HistoryQuery`].
+/// The result of a `HistoryQuery`.
 ///
 /// Every node keeps 48 hours of history in memory, and copies it to joining nodes. A conflict is
 /// recorded only after its two nodes reconnect, so the history misses the conflicts of a node that

@@ -4,15 +4,11 @@
 //! |---|---|
 //! | Is anything wrong? | [`Node::overview`](crate::Node::overview) |
 //! | Which node runs which task? | [`Node::tasks`](crate::Node::tasks) |
-//! | Why is this task stalled? | [`AnyTask::why`](crate::AnyTask::why) |
-//! | Which node holds this name or lock, and which wait? | [`Node::list_names`](crate::Node::list_names) |
+//! | Why is this task stalled? | [`AnyTask::why`](crate::tasks::AnyTask::why) |
 //! | What did this flow do? | [`TaskInfo::timeline`] |
-//! | What were its arguments and its result? | [`AnyTask::data`](crate::AnyTask::data) |
-//! | Is the backlog growing? | [`Overview::kinds`], [`Node::trends`](crate::Node::trends) |
+//! | What were its arguments and its result? | [`AnyTask::data`](crate::tasks::AnyTask::data) |
+//! | Is the backlog growing? | [`Overview::kinds`] |
 //! | How do I retry or cancel many tasks? | [`Node::bulk`](crate::Node::bulk) |
-//! | When does a schedule run next? | [`Node::schedules`](crate::Node::schedules) |
-//! | Can I stop this node? | [`Node::can_stop`](crate::Node::can_stop) |
-//! | Was anything run twice? | [`Node::history`](crate::Node::history) |
 //!
 //! The crate `handover-admin` serves these types as JSON. A field that ends in `_ms` is a duration
 //! in milliseconds, measured on one node's clock. A field that ends in `_unix_ms` is a timestamp in
@@ -20,8 +16,8 @@
 //! change between releases. They can contain task names and error messages from your code, so
 //! escape them before you put them into HTML.
 //!
-//! [`Why`] lists the codes for the states of tasks and nodes, and [`Obstacle`] those that keep a
-//! node from stopping.
+//! [`Why`] lists the codes for the states of tasks and nodes. The console and the program
+//! `handover` also show names, schedules, charts and the history, and say whether a node may stop.
 //!
 //! # Why a task was taken over
 //!
@@ -45,6 +41,7 @@ mod declared;
 mod directory;
 pub(crate) mod families;
 mod history;
+mod history_text;
 mod kinds;
 mod lack;
 pub(crate) mod log;
@@ -58,7 +55,6 @@ mod step_end;
 mod stop;
 pub(crate) mod summary;
 mod task;
-mod telling;
 mod timeline;
 pub(crate) mod undoing;
 pub(crate) mod unreplicated;
@@ -66,17 +62,26 @@ pub(crate) mod verdict;
 pub(crate) mod why;
 pub(crate) mod words;
 
-#[cfg(feature = "redb")]
-pub use crate::checkpoint::directory::peek::ReadDirectoryError;
-pub use bulk::{BulkCommand, BulkCursor, BulkPreview, BulkProgress, InvalidCursor};
+pub use bulk::{BulkCommand, BulkProgress};
 pub use data::TaskData;
-#[cfg(feature = "redb")]
-pub use directory::{AtStart, Directory, KeptCheckpoint, KeptRun, read_directory};
-pub use history::{Happened, Happening, History, HistoryQuery, Totals};
-pub use kinds::{KindCounts, ThrottleInfo, Trends, Window};
-pub use names::{NameInfo, NameKind, NamePage, NameQuery, NameUse};
+pub use kinds::{KindCounts, ThrottleInfo};
 pub use node::{DrainProgress, LongStep, NodeInfo, NodeReport, Overview, Trouble};
-pub use schedule::ScheduleInfo;
-pub use stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes};
 pub use task::{Activity, FlowStep, Rest, Sort, TaskInfo, TaskPage, TaskQuery, Unanswered, Why};
 pub use timeline::{Timeline, TimelineEntry, TimelineKind, TimelineOutcome};
+
+// For the console and the program. `handover_admin::json` documents their JSON.
+#[doc(hidden)]
+pub use self::{
+    bulk::{BulkCursor, BulkPreview, InvalidCursor},
+    history::{Happened, Happening, History, HistoryQuery, Totals},
+    kinds::{Trends, Window},
+    names::{NameInfo, NameKind, NamePage, NameQuery, NameUse},
+    schedule::ScheduleInfo,
+    stop::{Move, Obstacle, StopCheck, Taker, Verdict, Votes},
+};
+#[cfg(feature = "redb")]
+#[doc(hidden)]
+pub use {
+    self::directory::{AtStart, Directory, KeptCheckpoint, KeptRun, read_directory},
+    crate::checkpoint::directory::peek::ReadDirectoryError,
+};

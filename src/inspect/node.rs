@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{KindCounts, ThrottleInfo, Totals, Unanswered, Verdict, Why};
 use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Label, Name, NodeId};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::record::NodeState;
 
 /// The cluster's problems and nodes, as `handover status` shows them.
@@ -28,7 +28,7 @@ pub struct Overview {
     /// The progress of a deploy, such as "deploy r41 > r42: 3 of 5 nodes". `None` if all nodes have
     /// the same revision.
     pub deploy: Option<String>,
-    /// How many tasks are known, by [state](crate::TaskState::as_str).
+    /// How many tasks are known, by [state](crate::tasks::TaskState::as_str).
     pub tasks: BTreeMap<String, usize>,
     /// The number of problems that need an operator, including problems of tasks.
     pub needs_you: usize,
@@ -100,7 +100,7 @@ pub struct NodeInfo {
     pub tasks: usize,
     /// The node's capacity: the maximum number of tasks that it runs.
     pub max_running: Option<u32>,
-    /// Whether the node may be stopped now. Unlike [`Node::can_stop`](crate::Node::can_stop), this
+    /// Whether the node may be stopped now. Unlike `handover can-stop`, this
     /// verdict does not reserve the stop.
     pub stop: Verdict,
     /// The verdict and its main reason, such as "yes" or "wait: shop-1 is still draining".
@@ -132,7 +132,7 @@ pub struct NodeReport {
 pub struct LongStep {
     /// The task.
     pub task: Name,
-    /// How long the step has been running. In a [`StopCheck`](super::StopCheck), the value is the
+    /// How long the step has been running. In `handover can-stop`, the value is the
     /// usual step duration of the task or its kind if that is longer.
     pub step_ms: u64,
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LongStep;
 use crate::rules::ids::{Name, NodeId};
-use crate::rules::{later, limits};
+use crate::rules::{forward_compat, limits};
 
 /// The result of a dry run of a node's drain. The dry run changes no task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub struct StopCheck {
     /// The node that would stop.
     pub node: NodeId,
     /// The most severe verdict among the obstacles, or `Yes` if there are none.
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub verdict: Verdict,
     /// The verdict and its main reason, such as "yes" or "wait: shop-1 is still draining".
     pub text: String,
@@ -67,7 +67,7 @@ pub enum Verdict {
     No,
 }
 
-impl later::Public for Verdict {
+impl forward_compat::Public for Verdict {
     const UNKNOWN: &'static str = "unknown";
 }
 
@@ -97,7 +97,7 @@ pub struct Obstacle {
     /// A machine-readable code, such as `no_taker`. [`Obstacle`] lists the codes.
     pub reason: String,
     /// The severity of the obstacle.
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub verdict: Verdict,
     /// A one-sentence description of the obstacle.
     pub text: String,

@@ -6,7 +6,7 @@ use super::words::{count, list};
 use super::{NodeInfo, Trouble, Why};
 use crate::registry::TaskState;
 use crate::rules::ids::NodeId;
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::record::{NodeRecord, NodeState};
 
 /// "as shop-2 sees it; it reaches all 4 others". `missed` are nodes that do not answer, and do not count as gone yet.

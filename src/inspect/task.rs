@@ -8,7 +8,7 @@ use crate::registry::TaskState;
 use crate::rules::branch::{Progress, Trail};
 use crate::rules::ids::{Kind, Name, NodeId, RunId};
 use crate::rules::timeline::CallKind;
-use crate::rules::{later, limits};
+use crate::rules::{forward_compat, limits};
 use crate::task::{Account, Held};
 
 /// A description of one task, combined from gossip and from the owner's answer.
@@ -20,7 +20,7 @@ pub struct TaskInfo {
     /// The task's kind, or `None` until gossip has delivered it.
     pub kind: Option<Kind>,
     /// The task's state.
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub state: TaskState,
     /// The node that holds the task, or that held it last. It is `-` if no such node is known, as
     /// for a queued task.
@@ -40,7 +40,11 @@ pub struct TaskInfo {
     #[serde(default, deserialize_with = "unanswered")]
     pub unanswered: Option<Unanswered>,
     /// Whether a task in the state `running` or `waiting` is asleep or held.
-    #[serde(default, deserialize_with = "later::known", skip_serializing_if = "Rest::is_awake")]
+    #[serde(
+        default,
+        deserialize_with = "forward_compat::known",
+        skip_serializing_if = "Rest::is_awake"
+    )]
     pub rest: Rest,
     /// When the run ended, if it has and the time is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,7 +63,7 @@ pub struct TaskInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Box<Timeline>>,
     /// The number of signals that the run has not read, also after its end. Only
-    /// [`AnyTask::info`](crate::AnyTask::info) counts them; listings have 0.
+    /// [`AnyTask::info`](crate::tasks::AnyTask::info) counts them; listings have 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub unread_signals: usize,
 }
@@ -81,7 +85,7 @@ pub enum Rest {
     Held,
 }
 
-impl later::Public for Rest {
+impl forward_compat::Public for Rest {
     const UNKNOWN: &'static str = "awake";
 }
 
@@ -104,7 +108,7 @@ const fn is_zero(number: &usize) -> bool {
 }
 
 fn unanswered<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Unanswered>, D::Error> {
-    Ok(Option::<later::OrFallback<Unanswered>>::deserialize(from)?.map(|known| known.0))
+    Ok(Option::<forward_compat::OrFallback<Unanswered>>::deserialize(from)?.map(|known| known.0))
 }
 
 /// Details about a task that only its owner knows.
@@ -377,7 +381,7 @@ pub enum Unanswered {
     Moved,
 }
 
-impl later::Public for Unanswered {
+impl forward_compat::Public for Unanswered {
     const UNKNOWN: &'static str = "timed_out";
 }
 

@@ -6,14 +6,14 @@ use super::{FlowStep, TaskInfo};
 use crate::registry::TaskState;
 use crate::rules::branch::{Trail, TrailStep};
 use crate::rules::timeline::{CallKind, CommandLog, FlowRecord, LoggedCommand, UNDO_SUFFIX};
-use crate::rules::{later, limits};
+use crate::rules::{forward_compat, limits};
 
-/// The record of a [flow](crate::flow)'s run, from [`AnyTask::info`](crate::AnyTask::info). It stays
+/// The record of a [flow](crate::flow)'s run, from [`AnyTask::info`](crate::tasks::AnyTask::info). It stays
 /// for the run's retention.
 ///
 /// The record is bounded. It has the first 8 and the last 32 steps. Of those in between it has up
 /// to 24: failed steps first, then undos, then steps that were retried. It has the last 16 commands.
-/// It holds no results and no values of signals, which [`AnyTask::data`](crate::AnyTask::data) returns.
+/// It holds no results and no values of signals, which [`AnyTask::data`](crate::tasks::AnyTask::data) returns.
 ///
 /// That data has only the last round of a loop. Everyone with the read token sees the timeline's
 /// names, times and errors.
@@ -60,13 +60,13 @@ pub struct TimelineEntry {
     /// When the call began, or the command was given.
     pub at_unix_ms: u64,
     /// The type of the entry.
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub kind: TimelineKind,
     /// The name of the call, as in [`FlowStep::name`], or the command, such as `pause`. An undo
     /// has the name of its step.
     pub name: String,
     /// How the call has ended.
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub outcome: TimelineOutcome,
     /// The time until the call ended, including its retries.
     pub took_ms: Option<u64>,
@@ -103,7 +103,7 @@ pub enum TimelineKind {
     Command,
 }
 
-impl later::Public for TimelineKind {
+impl forward_compat::Public for TimelineKind {
     const UNKNOWN: &'static str = "step";
 }
 
@@ -125,7 +125,7 @@ pub enum TimelineOutcome {
     Interrupted,
 }
 
-impl later::Public for TimelineOutcome {
+impl forward_compat::Public for TimelineOutcome {
     const UNKNOWN: &'static str = "done";
 }
 

@@ -100,7 +100,7 @@ impl Connection {
         shared: &Shared,
     ) -> Broken {
         let (budgets, mail, limits) = ((own, &shared.budget), &*shared.mail, &shared.limits);
-        let pulse = Pulse::default();
+        let pulse = ReceiveActivity::default();
         let (reader, writer) = tokio::io::split(self.stream);
         let reader = io::Cursor::new(self.read_ahead).chain(reader);
         let assembler = Assembler::new(limits.max_control, limits.max_message);
@@ -139,13 +139,13 @@ async fn ended(work: impl Future<Output = Result<Broken, Broken>>) -> Broken {
 
 /// Whether anything was received from the peer since the last tick.
 #[derive(Debug, Default)]
-struct Pulse {
+struct ReceiveActivity {
     has_received: AtomicBool,
     /// A message waits for the node to take it, so the socket is not read.
     delivering: AtomicBool,
 }
 
-impl Pulse {
+impl ReceiveActivity {
     /// Returns when nothing was received for `dead_after`, or up to a fifth less. Counts its own ticks rather than
     /// reading a clock: while this process does not run, its peers are not silent. An overloaded node waits twice as
     /// long, because a new link would cost it more (Rule 37).
@@ -173,7 +173,7 @@ async fn receive(
     reports: &mut Reports,
     (own, all): (&ByteBudget, &ByteBudget),
     mail: &dyn Receive,
-    pulse: &Pulse,
+    pulse: &ReceiveActivity,
 ) -> Result<Broken, Broken> {
     let codec = LengthDelimitedCodec::builder()
         .length_field_type::<u16>()

@@ -24,8 +24,8 @@ use super::frame;
 use crate::key::Keyring;
 use crate::mutex::Mutex;
 use crate::net::Stream;
+use crate::rules::forward_compat::grows;
 use crate::rules::ids::SessionId;
-use crate::rules::later::grows;
 use crate::rules::seeds::{Founding, Stance};
 
 /// The longest message of a handshake: a fixed buffer is all that a stranger gets.
@@ -144,7 +144,7 @@ impl Introduction {
 /// What the third and fourth message say: how far the sender has counted its dials.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
-enum Verdict {
+enum Acceptance {
     /// To the peer: all dials of mine up to this number are void but this one, or, from a responder,
     /// all of them.
     #[serde(rename = "y")]
@@ -154,7 +154,7 @@ enum Verdict {
     No,
 }
 
-grows!(Verdict, "n");
+grows!(Acceptance, "n");
 
 fn encode<T: Serialize>(value: &T) -> Option<Vec<u8>> {
     rmp_serde::to_vec_named(value).ok()
@@ -172,7 +172,11 @@ async fn read<'b>(
 }
 
 /// Encrypts a verdict and the padding behind it.
-fn padded(verdict: &Verdict, segment: Option<u16>, encryptor: &mut Encryptor) -> Option<Vec<u8>> {
+fn padded(
+    verdict: &Acceptance,
+    segment: Option<u16>,
+    encryptor: &mut Encryptor,
+) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     encryptor.encrypt(&encode(verdict)?, &mut out).ok()?;
     encryptor.encrypt(&frame::padding(segment), &mut out).ok()?;
@@ -245,7 +249,7 @@ impl Dialled {
         attempt: u64,
         address: SocketAddr,
     ) -> Result<(Connection, u64), DialError> {
-        let third = padded(&Verdict::Yes(attempt), self.segment, &mut self.encryptor)
+        let third = padded(&Acceptance::Yes(attempt), self.segment, &mut self.encryptor)
             .ok_or(DialError::NotAuthentic)?;
         self.stream.write_all(&third).await?;
         self.stream.flush().await?;
@@ -254,7 +258,7 @@ impl Dialled {
         let fourth = read(&mut *self.stream, &mut buffer).await?;
         let plain = self.decryptor.decrypt(fourth).map_err(|_| DialError::NotAuthentic)?;
         let verdict = rmp_serde::from_slice(plain).map_err(|_| DialError::NotAuthentic)?;
-        let Verdict::Yes(void) = verdict else {
+        let Acceptance::Yes(void) = verdict else {
             return Err(DialError::Rejected);
         };
         read_padding(&mut *self.stream, &mut self.decryptor).await?;
@@ -340,7 +344,7 @@ pub(super) async fn answer(
         encryption::split(noise).map_err(|_| AnswerError::NotAuthentic)?;
     let third = read(&mut *stream, &mut buffer).await?;
     let plain = decryptor.decrypt(third).map_err(|_| AnswerError::NotAuthentic)?;
-    let Ok(Verdict::Yes(attempt)) = rmp_serde::from_slice(plain) else {
+    let Ok(Acceptance::Yes(attempt)) = rmp_serde::from_slice(plain) else {
         return Err(AnswerError::NotAuthentic);
     };
     let patience = peer.patience()?;
@@ -369,7 +373,7 @@ impl Candidate {
 
     /// Takes the connection; all own dials to this peer up to number `void` are void.
     pub(super) fn accept(mut self, void: u64) -> Option<Connection> {
-        let opening = padded(&Verdict::Yes(void), None, &mut self.encryptor)?;
+        let opening = padded(&Acceptance::Yes(void), None, &mut self.encryptor)?;
         Some(Connection {
             stream: self.stream,
             encryptor: self.encryptor,
@@ -384,7 +388,7 @@ impl Candidate {
 
     /// Tells the peer that another connection is preferred. The padding lets it try large packets without a new link.
     pub(super) fn reject(mut self) {
-        if let Some(last) = padded(&Verdict::No, None, &mut self.encryptor) {
+        if let Some(last) = padded(&Acceptance::No, None, &mut self.encryptor) {
             // A fresh stream takes at least the verdict at once, and if not, closing says the same.
             let _ = self.stream.write_all(&last).now_or_never();
         }
@@ -419,7 +423,7 @@ mod tests {
         let joining =
             Introduction { pads: true, is_joining: true, waits_for_you: true, ..introduction() };
         check_wire("9ed75392/introductions", [("joining", joining)]);
-        check_wire("verdicts", [("yes", Verdict::Yes(3)), ("no", Verdict::No)]);
+        check_wire("verdicts", [("yes", Acceptance::Yes(3)), ("no", Acceptance::No)]);
     }
 
     #[test]

@@ -12,15 +12,15 @@ use tokio::time::{sleep, timeout};
 use super::Shared;
 use super::handshake;
 use crate::net::{Listener, Stream};
-use crate::rate::{Rate, Seldom, Sources, network};
+use crate::rate::{LogThrottle, Rate, Sources, network};
 
 /// Without this delay, an error such as a lack of file descriptors would cause a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Accepts until dropped, which also ends handshakes under way.
 pub(super) async fn listen(mut listener: Box<dyn Listener>, shared: Arc<Shared>) {
-    let mut door = Door::new(shared);
-    let mut failing = Seldom::default();
+    let mut door = HandshakeGate::new(shared);
+    let mut failing = LogThrottle::default();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -51,7 +51,7 @@ pub(super) async fn listen(mut listener: Box<dyn Listener>, shared: Arc<Shared>)
 }
 
 /// Who stands at the door, and who may come up to it.
-struct Door {
+struct HandshakeGate {
     shared: Arc<Shared>,
     handshakes: JoinSet<()>,
     /// Where each of them comes from.
@@ -59,7 +59,7 @@ struct Door {
     rates: Sources,
 }
 
-impl Door {
+impl HandshakeGate {
     fn new(shared: Arc<Shared>) -> Self {
         let each = Rate { count: shared.limits.connections_of_source, bytes: 0 };
         // All together are bounded by the handshakes that may be under way.

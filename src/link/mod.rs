@@ -315,14 +315,14 @@ pub(crate) struct Mailer(Weak<Shared>);
 
 impl Mailer {
     /// Queues a message as [`Links::send`] does; waits while the queue is full. Cancel-safe.
-    pub(crate) async fn send(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
+    pub(crate) async fn send(&self, to: &SessionId, message: Bytes) -> Result<(), SendError> {
         let outbox = self.outbox(to).ok_or(SendError::NotLinked)?;
-        outbox.push_with_backpressure(Outbox::push, Class::Mail, letter).await
+        outbox.push_with_backpressure(Outbox::push, Class::Mail, message).await
     }
 
     /// Queues a message, unless the queue is full.
-    pub(crate) fn try_send(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
-        self.outbox(to).ok_or(SendError::NotLinked)?.push(Class::Mail, letter)
+    pub(crate) fn try_send(&self, to: &SessionId, message: Bytes) -> Result<(), SendError> {
+        self.outbox(to).ok_or(SendError::NotLinked)?.push(Class::Mail, message)
     }
 
     /// Whether anything can be sent there, now or once there is a link.
@@ -331,9 +331,9 @@ impl Mailer {
     }
 
     /// The same of a message whose sender waits for the answer.
-    pub(crate) async fn ask(&self, to: &SessionId, letter: Bytes) -> Result<(), SendError> {
+    pub(crate) async fn ask(&self, to: &SessionId, message: Bytes) -> Result<(), SendError> {
         let outbox = self.outbox(to).ok_or(SendError::NotLinked)?;
-        outbox.push_with_backpressure(Outbox::push_awaited, Class::Mail, letter).await
+        outbox.push_with_backpressure(Outbox::push_awaited, Class::Mail, message).await
     }
 
     /// Sends what somebody waits for: an answer, or mail that is passed on. Never waits itself.
@@ -341,9 +341,9 @@ impl Mailer {
         &self,
         to: &SessionId,
         class: Class,
-        letter: Bytes,
+        message: Bytes,
     ) -> Result<(), SendError> {
-        self.outbox(to).ok_or(SendError::NotLinked)?.push_awaited(class, letter)
+        self.outbox(to).ok_or(SendError::NotLinked)?.push_awaited(class, message)
     }
 
     /// Whether a link to it stands.

@@ -34,7 +34,7 @@ const HUNG_UP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration
 /// How often a peer may prefer a connection of its own that never comes.
 const MAX_REJECTIONS: u32 = 5;
 /// How long to wait for the refusal of a datagram, in addition to two round trips.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
+const DATAGRAM_REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The handle of the link to one peer. Dropping it closes the link.
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl Link {
 }
 
 /// How a wait ended.
-enum Turn<T> {
+enum WaitOutcome<T> {
     /// By what was waited for.
     Done(T),
     /// The peer has made a connection, not void.
@@ -234,13 +234,15 @@ impl LinkTask {
             };
             let began = self.shared.clock.boot();
             let error = match self.dial(address).await {
-                Turn::Done(Ok(connection)) => return Some(connection),
-                Turn::Done(Err(error)) => error,
-                Turn::Candidate(candidate) => match candidate.accept(self.shared.last_dial()) {
-                    Some(connection) => return Some(connection),
-                    None => continue,
-                },
-                Turn::Address => continue,
+                WaitOutcome::Done(Ok(connection)) => return Some(connection),
+                WaitOutcome::Done(Err(error)) => error,
+                WaitOutcome::Candidate(candidate) => {
+                    match candidate.accept(self.shared.last_dial()) {
+                        Some(connection) => return Some(connection),
+                        None => continue,
+                    }
+                }
+                WaitOutcome::Address => continue,
             };
             tracing::debug!(target: "handover::link", peer = %self.session, %address, %error, "no link");
             let pause = match error {
@@ -267,7 +269,7 @@ impl LinkTask {
 
     /// One dial. Until it is confirmed a connection that the peer made is as good; then the dial of the
     /// smaller session wins.
-    async fn dial(&mut self, address: SocketAddr) -> Turn<Result<Connection, DialError>> {
+    async fn dial(&mut self, address: SocketAddr) -> WaitOutcome<Result<Connection, DialError>> {
         let shared = self.shared.clone();
         let session = self.session.clone();
         let number = shared.next_dial();
@@ -275,28 +277,30 @@ impl LinkTask {
         let segment = self.packets.for_next_dial();
         let dial = pin!(timeout(limit, packets::greet(&shared, &session, address, segment)));
         let dialled = match self.turn(dial).await {
-            Turn::Done(result) => match in_time(result) {
+            WaitOutcome::Done(result) => match in_time(result) {
                 Ok(dialled) => dialled,
                 Err(error) => {
                     self.packets.reset(None);
-                    return Turn::Done(Err(error));
+                    return WaitOutcome::Done(Err(error));
                 }
             },
-            Turn::Candidate(candidate) => return Turn::Candidate(candidate),
-            Turn::Address => return Turn::Address,
+            WaitOutcome::Candidate(candidate) => return WaitOutcome::Candidate(candidate),
+            WaitOutcome::Address => return WaitOutcome::Address,
         };
         let mut confirm = pin!(packets::confirm(&shared, dialled, number, address));
         loop {
             match self.turn(confirm.as_mut()).await {
-                Turn::Done(result) => {
-                    return Turn::Done(result.map(|(connection, void)| {
+                WaitOutcome::Done(result) => {
+                    return WaitOutcome::Done(result.map(|(connection, void)| {
                         self.void = self.void.max(void);
                         connection
                     }));
                 }
-                Turn::Candidate(candidate) if shared.local.session < session => candidate.reject(),
-                Turn::Candidate(candidate) => return Turn::Candidate(candidate),
-                Turn::Address => {}
+                WaitOutcome::Candidate(candidate) if shared.local.session < session => {
+                    candidate.reject();
+                }
+                WaitOutcome::Candidate(candidate) => return WaitOutcome::Candidate(candidate),
+                WaitOutcome::Address => {}
             }
         }
     }
@@ -308,9 +312,11 @@ impl LinkTask {
             let mut opening = pin!(packets::watch_for_stall(&shared, connection.open()));
             loop {
                 match self.turn(opening.as_mut()).await {
-                    Turn::Done(opened) => break opened,
-                    Turn::Candidate(candidate) => return candidate.accept(shared.last_dial()),
-                    Turn::Address => {}
+                    WaitOutcome::Done(opened) => break opened,
+                    WaitOutcome::Candidate(candidate) => {
+                        return candidate.accept(shared.last_dial());
+                    }
+                    WaitOutcome::Address => {}
                 }
             }
         };
@@ -345,7 +351,7 @@ impl LinkTask {
 
     /// Whether a datagram is refused too. Meanwhile delivers the reports, so that the node can begin its probes.
     async fn refuses_datagrams(&mut self, address: SocketAddr, round_trip: Duration) -> bool {
-        let limit = REFUSAL_TIMEOUT + round_trip * 2;
+        let limit = DATAGRAM_REFUSAL_TIMEOUT + round_trip * 2;
         let mut refusal = pin!(timeout(limit, self.shared.network.refuses_datagrams(address)));
         let answer = tokio::select! {
             biased;
@@ -423,7 +429,7 @@ impl LinkTask {
     }
 
     /// Waits for `work`, and meanwhile tells the node what waits to be told.
-    async fn turn<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Turn<T> {
+    async fn turn<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> WaitOutcome<T> {
         loop {
             tokio::select! {
                 biased;
@@ -433,12 +439,12 @@ impl LinkTask {
                         continue;
                     }
                     self.void = candidate.attempt;
-                    return Turn::Candidate(candidate);
+                    return WaitOutcome::Candidate(candidate);
                 }
-                done = &mut work => return Turn::Done(done),
+                done = &mut work => return WaitOutcome::Done(done),
                 Ok(()) = self.dial_address.changed() => {
                     self.outbox.open();
-                    return Turn::Address;
+                    return WaitOutcome::Address;
                 }
                 () = lapse(&mut self.verdict), if self.verdict.is_some() => {
                     self.report_down(false);
@@ -454,8 +460,8 @@ impl LinkTask {
             return None;
         }
         match self.turn(pin!(sleep(pause))).await {
-            Turn::Candidate(candidate) => candidate.accept(self.shared.last_dial()),
-            Turn::Done(()) | Turn::Address => None,
+            WaitOutcome::Candidate(candidate) => candidate.accept(self.shared.last_dial()),
+            WaitOutcome::Done(()) | WaitOutcome::Address => None,
         }
     }
 

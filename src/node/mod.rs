@@ -5,9 +5,10 @@
 //!
 //! - `startup` builds all the others.
 //! - `api` is what users call. It runs on the caller's runtime.
+//! - `messaging` takes calls to tasks, and their events to subscribers.
 //! - `backend` knows where a run's record is: in a store, in the queue, or only on the nodes.
-//! - `control` is the control thread. `api` and `backend` never import it.
-//! - `shared` joins the two sides: commands, the board, events and errors.
+//! - `control` is the control thread. The three above never import it.
+//! - `shared` joins the two sides: commands, the shared state, events and errors.
 //! - `wire` has the formats on links and in gossip.
 
 // First, so that rustdoc lists `Node::builder` before the methods in `api`.
@@ -16,6 +17,7 @@ mod startup;
 mod api;
 mod backend;
 mod control;
+mod messaging;
 mod shared;
 mod wire;
 
@@ -31,10 +33,10 @@ pub use self::api::names::locks::LockError;
 pub use self::api::names::processes::Process;
 pub use self::api::names::{Held, Names, RegisterNameError, Registration};
 pub use self::api::node::{Node, WeakNode};
-pub(crate) use self::backend::life::{Life, NO_STORE};
-pub(crate) use self::backend::messages::{Key as CallKey, LastingKey};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use self::backend::retry::plan::RetryRequest;
+pub(crate) use self::messaging::actor_lifecycle::{Life, NO_STORE};
+pub(crate) use self::messaging::calls::{Key as CallKey, LastingKey};
 pub use self::shared::drain::DrainReport;
 pub use self::shared::error::{
     ControlError, HandleError, LeaveError, NodeClosed, NodeError, OutputError, RunError,
@@ -42,7 +44,7 @@ pub use self::shared::error::{
 };
 pub use self::shared::event::{Events, NodeEvent};
 pub use self::shared::executor::Executor;
-pub use self::shared::mail::MailError;
+pub use self::shared::send::MailError;
 pub use self::shared::status::{KindStatus, PeerStatus, RunningTask, Status};
 pub use self::startup::builder::NodeBuilder;
 #[cfg(any(test, feature = "testing"))]

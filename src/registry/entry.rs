@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules::archive::{Failure, Tombstone};
 use crate::rules::claim::{Claim, Phase};
+use crate::rules::forward_compat;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::rules::later;
 use crate::rules::lease::Epoch;
 use crate::rules::mode::Mode;
 use crate::rules::rows::{GossipedRun, GossipedState};
@@ -173,7 +173,7 @@ impl Entry {
     pub(super) fn of_tombstone(tombstone: Tombstone) -> Self {
         let entry = Self::of(&tombstone.claim(), None, None);
         let state = if entry.state.is_ended() { entry.state } else { TaskState::Waiting };
-        Self { state, in_store: tombstone.in_ledger, retired: Some(tombstone.kind), ..entry }
+        Self { state, in_store: tombstone.in_store, retired: Some(tombstone.kind), ..entry }
     }
 }
 
@@ -213,12 +213,12 @@ pub enum TaskState {
     Cancelled,
     /// The task is in the store or the queue, and no node has it: it has not started, as after
     /// [`Node::enqueue`](crate::Node::enqueue), or it sleeps in the store. Such tasks are not
-    /// gossiped. [`AnyTask::info`](crate::AnyTask::info) and [`Node::tasks`](crate::Node::tasks)
+    /// gossiped. [`AnyTask::info`](crate::tasks::AnyTask::info) and [`Node::tasks`](crate::Node::tasks)
     /// report all of them, and lookups from memory only some that fell asleep recently.
     Waiting,
 }
 
-impl later::Public for TaskState {
+impl forward_compat::Public for TaskState {
     const UNKNOWN: &'static str = "running";
 }
 

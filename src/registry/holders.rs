@@ -20,8 +20,8 @@ use crate::rules::names::Record;
 /// The stream yields to the runtime after this many lookups, so that a long list starves no other task.
 const LOOKUPS_PER_YIELD: usize = 1024;
 
-/// The stream that [`Names::follow`](crate::Names::follow) and
-/// [`Names::follow_group`](crate::Names::follow_group) return. Cancel-safe.
+/// The stream that [`Names::follow`](crate::names::Names::follow) and
+/// [`Names::follow_group`](crate::names::Names::follow_group) return. Cancel-safe.
 ///
 /// Each item is a name with its present holder, or with `None` if the name has become free.
 #[must_use = "a stream reports nothing unless it is read"]
@@ -48,7 +48,7 @@ impl Holders {
     /// changes to this list.
     ///
     /// Use it if you must know when the list is complete, for example to send a client the whole
-    /// list in one message. It takes as long as [`Names::list`](crate::Names::list).
+    /// list in one message. It takes as long as [`Names::list`](crate::names::Names::list).
     pub fn snapshot(&mut self) -> Vec<Registered> {
         // The buffer is emptied before the scan, so that no change is missed.
         let _ = self.follower.poll_take(std::task::Waker::noop());

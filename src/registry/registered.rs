@@ -33,7 +33,7 @@ impl Registered {
 
     /// Returns the registration's epoch, which is higher than the epoch of every previous holder
     /// that this holder knew of. The epoch and the session form a fencing token; see
-    /// [`Held::token`](crate::Held::token).
+    /// [`Held::token`](crate::names::Held::token).
     pub fn epoch(&self) -> Epoch {
         self.0.epoch
     }

@@ -258,7 +258,7 @@ impl Client {
     }
 
     /// Whether a task that sleeps may leave the cluster now. A late claim would end its sleep, and
-    /// the run would then wait for the feeder's review.
+    /// the run would then wait for the poller's review.
     pub(crate) fn takes_sleepers(&self) -> bool {
         let health = self.health.borrow();
         let is_settled = health.write_failed_at.is_none_or(|at| at.elapsed() >= LATE_WRITE_WINDOW);

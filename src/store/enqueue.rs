@@ -18,7 +18,7 @@ use crate::rules::ids::{InvalidName, Name};
 /// use std::time::Duration;
 ///
 /// let how = Enqueue::default().priority(10).after(Duration::from_secs(60)).limit("customer/7", 3)?;
-/// # Ok::<(), handover::InvalidName>(())
+/// # Ok::<(), handover::errors::InvalidName>(())
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -5,7 +5,7 @@ use super::versions::command_of;
 use super::{Answer, Checkpoint, Command, End, MAX_WOKEN, Poll, Polled, Status, Summary, Work};
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
-use crate::rules::io::Outcome;
+use crate::rules::interface::Outcome;
 use crate::rules::rows::claimant::{Input, Pause};
 use crate::rules::rows::placement::Origin;
 use crate::rules::rows::{self, Assignment, Row};

@@ -120,7 +120,8 @@ async fn sleep_that_reaches_the_store_late_ends_on_time() {
     let clock = Arc::new(crate::test_support::TokioClock);
     let store = MemoryStore::with_clock(clock.clone());
     let (name, run) = (Name::new("t").unwrap(), Uuid::nil());
-    let work = Work { kind: crate::Kind::new("k").unwrap(), args: "a".into(), nodes: "".into() };
+    let work =
+        Work { kind: crate::tasks::Kind::new("k").unwrap(), args: "a".into(), nodes: "".into() };
     let start = Write { name: name.clone(), run, change: Change::Start(work) };
     store.write("a", "", &[start]).await.unwrap();
     let me = (&session("a"), String::new());
@@ -179,7 +180,7 @@ impl Proxy for Cutting {
 async fn write_that_overtakes_a_release_keeps_only_a_reclaimed_row_held() {
     let write = |change| Write { name: Name::new("t").unwrap(), run: Uuid::nil(), change };
     let claim = || {
-        let kind = crate::Kind::new("k").unwrap();
+        let kind = crate::tasks::Kind::new("k").unwrap();
         let work = Work { kind, args: "a".into(), nodes: "".into() };
         let claim = Claim { work, lease: 1, over: None, offer: None, fresh: false, revives: false };
         write(Change::Claim(claim))

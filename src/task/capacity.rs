@@ -11,7 +11,7 @@ use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
-use super::undo_line::UndoLine;
+use super::undo_queue::UndoQueue;
 use crate::mutex::Mutex;
 use crate::rules::ids::Kind;
 
@@ -63,7 +63,7 @@ struct OfKind {
     held: usize,
     idle: usize,
     queue: BTreeMap<Ticket, Waker>,
-    undos: Arc<UndoLine>,
+    undos: Arc<UndoQueue>,
 }
 
 /// One task's use of the slots.
@@ -276,7 +276,7 @@ impl SlotHandle {
         self.kind < state.kinds.len() && state.limit_reached(self.kind).is_some()
     }
 
-    pub(super) fn undo_line(&self) -> Option<Arc<UndoLine>> {
+    pub(super) fn undo_queue(&self) -> Option<Arc<UndoQueue>> {
         self.capacity.state.lock().kinds.get(self.kind).map(|of| Arc::clone(&of.undos))
     }
 
@@ -349,13 +349,13 @@ impl Drop for SlotHandle {
 /// Decides from one sample a second whether a task mostly waits. Each change is a new version of
 /// the task's claim, so a task that wakes for a moment keeps the mark.
 #[derive(Debug, Default)]
-pub(super) struct Habit {
+pub(super) struct YieldHistory {
     reported: Option<bool>,
     /// Samples in a row in which the task held a slot.
     busy: u8,
 }
 
-impl Habit {
+impl YieldHistory {
     /// A task no longer counts as waiting after this many busy samples in a row.
     const BUSY: u8 = 5;
 

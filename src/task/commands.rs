@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures_util::future::Either;
 use tokio::sync::{mpsc, watch};
 
-use super::hold::Hold;
+use super::row_lease::RowLease;
 use super::slots::Slots;
 use super::step_gate::StepGate;
 use crate::clock::SharedClock;
 use crate::rules::branch::Position;
-use crate::rules::io::{Event, FenceDeadlines};
+use crate::rules::interface::{Event, FenceDeadlines};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
@@ -152,20 +152,20 @@ async fn while_open<F: Future>(gate: Gate, code: F) -> F::Output {
 
 /// A task loop's connections to the control loop.
 #[derive(Debug)]
-pub(crate) struct Wires {
+pub(crate) struct LoopChannels {
     pub(crate) commands: watch::Receiver<LoopCommands>,
     pub(crate) permit: watch::Receiver<Permit>,
     pub(crate) step_gate: Arc<StepGate>,
     /// None where the task's mode does not fence.
     pub(crate) gate: Option<Gate>,
     /// None unless the task's mode is `external`.
-    pub(crate) hold: Option<Arc<Hold>>,
+    pub(crate) row_lease: Option<Arc<RowLease>>,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) slots: Slots,
     pub(crate) clock: SharedClock,
 }
 
-impl Wires {
+impl LoopChannels {
     pub(crate) fn now(&self) -> Time {
         self.clock.boot()
     }

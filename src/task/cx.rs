@@ -1,48 +1,34 @@
 //! What a step is given: who it is, how to report, and how to do work that is tracked.
 
+mod shared;
+
 use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
-use super::activity::{SharedAccount, Wait, Waiting};
-use super::capacity::SlotHandle;
-use super::commands::{Gate, Halt, LoopCommands, gated};
-use super::polls::Polls;
-use super::process::Processes;
+pub(crate) use self::shared::{Host, Shared};
+use super::activity::{Wait, Waiting};
+use super::commands::gated;
 use super::rate_waits::RateWaits;
-use super::signals::{Inboxes, Reader};
-use super::slots::{Slots, Urgency};
 use super::step_local::StepLocal;
-use crate::clock::SharedClock;
 use crate::codec;
 use crate::error::{Error, Result};
-use crate::mutex::Mutex;
+use crate::messaging::{AttemptId, EventPosition, MAX_BODY};
 use crate::planted::{Bug, planted};
-use crate::post::{AttemptId, EventPosition, Inbox, MAX_BODY};
-use crate::rules::aside;
 use crate::rules::branch::Progress;
-use crate::rules::claim::Spec;
-use crate::rules::controls::{Controls, Target};
 use crate::rules::ids::{Name, RunId};
-use crate::rules::io::Event;
 use crate::rules::lease::{Epoch, Fence, Lease};
-use crate::rules::limits;
-use crate::rules::time::Time;
+use crate::rules::{aside, limits};
 
 /// The context of a step: the task's identity, progress reports, fencing token, messages and
 /// background work.
@@ -89,7 +75,7 @@ use crate::rules::time::Time;
 /// [protected](crate::Task::uninterrupted_for) step gives up only its waits for input.
 pub struct Cx {
     shared: Arc<Shared>,
-    turn: Turn,
+    turn: StepIdentity,
     /// Ends what the running attempt has spawned.
     pub(super) scope: CancellationToken,
     force: bool,
@@ -113,169 +99,9 @@ pub(crate) struct ChildLimit {
     pub(crate) max: u32,
 }
 
-/// What stays the same, or is shared, for as long as a task runs here.
-pub(crate) struct Shared {
-    pub(crate) spec: Spec,
-    pub(crate) handle: Handle,
-    pub(crate) clock: SharedClock,
-    pub(crate) drain: watch::Receiver<Option<Time>>,
-    pub(crate) commands: watch::Receiver<LoopCommands>,
-    pub(crate) progress: Mutex<Option<Progress>>,
-    /// Cancelled when the task is told to stop at the next boundary.
-    pub(crate) stopping: CancellationToken,
-    /// Cancelled when a step has been ended for a transfer: no further step begins here.
-    pub(crate) leaves: CancellationToken,
-    /// How long a move waits for open calls, and how long spawned work may outlive its stopped task.
-    pub(crate) stop_grace: Duration,
-    pub(crate) slots: Slots,
-    /// Its slot of `max_running`.
-    pub(crate) slot_handle: SlotHandle,
-    /// Cancelled when the task's loop is gone, for whatever reason.
-    pub(crate) life: CancellationToken,
-    pub(crate) tracker: TaskTracker,
-    pub(crate) processes: Processes,
-    /// Of its loop, and of what its steps have spawned.
-    pub(crate) polls: Polls,
-    /// What the task's code runs behind, if anything.
-    pub(crate) gate: Option<Gate>,
-    pub(crate) inbox: Inbox,
-    /// Leads to the control loop, while the run may be quiet.
-    pub(super) quiet: Mutex<Option<mpsc::Sender<Event>>>,
-    pub(crate) inboxes: Arc<dyn Inboxes>,
-    pub(crate) queue: Option<Arc<dyn super::RetryQueue>>,
-    /// Empty until the task uses signals.
-    pub(crate) reader: OnceLock<Reader>,
-    /// The operator has resumed the task, although this build does not fit its state.
-    pub(crate) accepts_loss: bool,
-    /// See `Kinds::executable`.
-    pub(crate) executable: Option<u64>,
-    pub(crate) account: SharedAccount,
-    pub(crate) host: Host,
-    pub(crate) controls: watch::Receiver<Arc<Controls>>,
-    /// How many waits of the present step have yielded to the command to leave.
-    pub(crate) yielded: AtomicU32,
-    /// The task has forced a checkpoint on this node.
-    pub(super) has_forced: std::sync::atomic::AtomicBool,
-    /// See [`Shared::is_undoing`].
-    pub(super) undoes: std::sync::atomic::AtomicBool,
-    /// No further step begins here, because a stop waits for a protected step or keeps one from beginning.
-    pub(super) winds_down: std::sync::atomic::AtomicBool,
-    /// An actor's memory that outlasts a failed step. Without its type, which a higher layer defines.
-    pub(crate) actor: OnceLock<Arc<dyn Any + Send + Sync>>,
-}
-
-impl Shared {
-    /// Brings a quiet run into gossip, so that callers and subscribers find it (Rule 30).
-    pub(crate) fn reveal(&self) {
-        let Some(events) = self.quiet.lock().take() else { return };
-        if let Err(refused) = events.try_send(Event::RevealQuiet(Some(self.spec.name.clone()))) {
-            self.handle.spawn(async move { events.send(refused.into_inner()).await.is_ok() });
-        }
-    }
-
-    /// Whether spawned futures, closures or child processes work beside the step.
-    pub(super) fn has_background_work(&self) -> bool {
-        !self.tracker.is_empty() || !self.processes.is_empty()
-    }
-
-    /// Whether the run's steps undo its work.
-    pub(crate) fn is_undoing(&self) -> bool {
-        self.undoes.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
-    /// The paused kind or key that keeps the task from beginning a step. No pause holds an undo.
-    pub(crate) fn paused_by(&self) -> Option<Target> {
-        if self.is_undoing() {
-            return None;
-        }
-        self.controls.borrow().pause_of(&self.spec.kind, self.spec.key()).map(|(target, _)| target)
-    }
-
-    /// Completes when the answer of [`Shared::paused_by`] differs from `known`. Cancel-safe.
-    pub(crate) async fn pause_changed(&self, known: Option<&Target>) {
-        // Boxed, so that the loop of a task that is not paused stays small.
-        let changed = Box::pin(async {
-            let mut controls = self.controls.clone();
-            while self.paused_by().as_ref() == known {
-                super::changed(&mut controls).await;
-            }
-        });
-        changed.await;
-    }
-
-    /// The reader of the task's signals, which works until the task's loop is gone.
-    pub(crate) fn signals(&self) -> &Reader {
-        self.reader.get_or_init(|| {
-            let reader = Reader::default();
-            let work = reader.clone().synchronize(Arc::clone(&self.inboxes), self.spec.clone());
-            self.handle.spawn(self.life.clone().run_until_cancelled_owned(work));
-            reader
-        })
-    }
-
-    /// See [`Cx::leaving`].
-    pub(super) async fn leaving(&self) {
-        let _waiting = Waiting::new(self, Wait::Leaving);
-        // Other commands, such as an acknowledgement, must not wake the step: it would need a slot.
-        self.stopping.cancelled().await;
-        let mut commands = self.commands.clone();
-        let halt = commands
-            .wait_for(|commands| commands.halt.is_some())
-            .await
-            .map(|commands| commands.halt);
-        match halt {
-            // Boxed, or the wait would take memory in every task that only waits for messages.
-            Ok(Some(Halt::WithSlot(until))) => Box::pin(self.await_turn(until)).await,
-            Ok(_) => {}
-            // Its loop is gone, and so is this step in a moment.
-            Err(_) => std::future::pending().await,
-        }
-    }
-
-    /// As [`Shared::leaving`], for a wait that then fails its step. A move first gives the step time
-    /// to answer its open calls.
-    pub(crate) async fn yields(&self) {
-        self.leaving().await;
-        let desk = self.inbox.desk();
-        let moves = matches!(self.commands.borrow().halt, Some(Halt::WithSlot(_)));
-        if !moves || self.spec.kind.is_internal() || !desk.is_serving() {
-            return;
-        }
-        let rest = (desk.leaving_since() + self.stop_grace).since(self.clock.boot());
-        let answered = async {
-            loop {
-                let change = desk.change();
-                if !desk.is_serving() {
-                    break;
-                }
-                change.await;
-            }
-        };
-        let _ = Box::pin(timeout(rest, answered)).await;
-    }
-
-    /// Waits for a transfer slot inside the step, where the task still answers its messages.
-    async fn await_turn(&self, until: Time) {
-        let Shared { spec, clock, commands, leaves, slots, .. } = self;
-        let mut commands = commands.clone();
-        tokio::select! {
-            biased;
-            () = leaves.cancelled() => {}
-            _ = commands.wait_for(|commands| matches!(commands.halt, Some(Halt::By(_)))) => {}
-            () = slots.reserve(&spec.name, 0, Urgency::Unhurried) => {}
-            () = sleep(until.since(clock.boot())) => {}
-        }
-        leaves.cancel();
-    }
-}
-
-/// The node that tasks run on, once it has started. Weak, since the node ends with its last handle; without its type,
-/// since the node is built on this module.
-pub(crate) type Host = Arc<OnceLock<Weak<dyn Any + Send + Sync>>>;
-
 /// What one step runs under.
 #[derive(Clone, Debug)]
-pub(crate) struct Turn {
+pub(crate) struct StepIdentity {
     pub(crate) lease: Lease,
     /// The epoch of an store, which stands for the lease's.
     pub(crate) token: Option<Epoch>,
@@ -289,7 +115,7 @@ pub(crate) struct Turn {
 impl Cx {
     /// Reports the task's progress, in units of your choice. Pass 0 as `total` if the total is
     /// unknown. Every node can read the progress. It does not affect how the task runs, except that
-    /// [`Reconciled::MoreProgress`](crate::Reconciled::MoreProgress) compares it.
+    /// [`Reconciled::MoreProgress`](crate::tasks::Reconciled::MoreProgress) compares it.
     pub fn progress(&self, done: u64, total: u64) {
         let mut progress = self.shared.progress.lock();
         let progress = progress.get_or_insert_default();
@@ -310,7 +136,7 @@ impl Cx {
     /// position. This method never waits, however slow they are.
     ///
     /// The event belongs to the present step. It is saved with that step's state, and it is rolled
-    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::Run), emit it
+    /// back if the step fails, is dropped, or is lost in a crash. In a [`Run`](crate::tasks::Run), emit it
     /// before the `checkpoint` that has the change.
     ///
     /// The repeated step emits its events again. A flow that catches a step's error keeps that
@@ -327,7 +153,7 @@ impl Cx {
         let refused = |error| Error::fatal(format!("an event cannot be emitted: {error}"));
         let event = codec::encode_message(event, MAX_BODY).map_err(refused)?;
         self.shared().reveal();
-        Ok(self.shared().inbox.desk().emit(event, self.concurrent))
+        Ok(self.shared().inbox.serving_state().emit(event, self.concurrent))
     }
 
     /// The maximum length of a [note](Cx::note), in bytes.
@@ -385,7 +211,7 @@ impl Cx {
     ///
     /// The token never changes during a step, so a step that has stalled cannot overwrite its
     /// successor. That also holds for an actor's handler, for one attempt of a flow's step, and
-    /// between two checkpoints of a [`Run`](crate::Run). If the token is refused, return an error.
+    /// between two checkpoints of a [`Run`](crate::tasks::Run). If the token is refused, return an error.
     ///
     /// Read the token in every step, because a task's epoch can rise between two steps. A new token
     /// does not protect a value that you have read under an older one: read the value again.
@@ -398,7 +224,7 @@ impl Cx {
     /// A token does not detect a repeated step, whose token is valid. Use [`Cx::effect_key`] for
     /// that. `docs/guides/fencing.md` has the SQL.
     pub fn fence(&self) -> Fence {
-        let Turn { lease, token, .. } = &self.turn;
+        let StepIdentity { lease, token, .. } = &self.turn;
         Fence::of(token.unwrap_or(lease.epoch), &lease.session)
     }
 
@@ -539,7 +365,7 @@ impl Cx {
         shared.tracker.close();
         Self {
             scope: shared.life.child_token(),
-            turn: Turn { lease, token: None, seq, attempt: 1 },
+            turn: StepIdentity { lease, token: None, seq, attempt: 1 },
             force: false,
             local: Arc::default(),
             rate_waits: None,
@@ -570,7 +396,7 @@ impl Cx {
     /// Makes this the context of one attempt of a flow's step. Its spawned work can be abandoned
     /// apart from that of concurrent steps.
     pub(crate) fn nested(self, attempt: u32, rate_waits: Arc<RateWaits>) -> Self {
-        let (scope, turn) = (self.scope.child_token(), Turn { attempt, ..self.turn });
+        let (scope, turn) = (self.scope.child_token(), StepIdentity { attempt, ..self.turn });
         Self { scope, turn, local: Arc::default(), rate_waits: Some(rate_waits), ..self }
     }
 
@@ -605,11 +431,11 @@ impl Cx {
         self.shared.polls.writing(write)
     }
 
-    pub(crate) fn turn(&self) -> &Turn {
+    pub(crate) fn turn(&self) -> &StepIdentity {
         &self.turn
     }
 
-    pub(crate) fn begin(&mut self, turn: Turn) {
+    pub(crate) fn begin(&mut self, turn: StepIdentity) {
         self.turn = turn;
         self.force = false;
         self.shared.inbox.begin_step();
@@ -617,8 +443,8 @@ impl Cx {
 
     /// As [`Cx::begin`], for a flow's step that spans several turns. It keeps its fencing token,
     /// because another owner may have changed what it has read under that token.
-    pub(crate) fn continue_in(&mut self, Turn { seq, attempt, .. }: &Turn) {
-        self.begin(Turn { seq: *seq, attempt: *attempt, ..self.turn.clone() });
+    pub(crate) fn continue_in(&mut self, StepIdentity { seq, attempt, .. }: &StepIdentity) {
+        self.begin(StepIdentity { seq: *seq, attempt: *attempt, ..self.turn.clone() });
     }
 
     pub(crate) fn takes_force(&mut self) -> bool {

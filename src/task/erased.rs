@@ -66,7 +66,7 @@ pub(super) fn stepped(task: impl Task) -> Erased {
     Erased(Arc::new(Stepped(Arc::new(task), None)))
 }
 
-pub(crate) fn actor(task: impl Task, settings: ActorSettings) -> Erased {
+pub(crate) fn actor(task: impl Task, settings: ErasedActor) -> Erased {
     Erased(Arc::new(Stepped(Arc::new(task), Some(settings))))
 }
 
@@ -154,7 +154,7 @@ pub(crate) struct KindSettings {
     /// No method has this name. It is set in the settings of one declared task.
     pub(crate) is_declared: bool,
     /// Nor this one. None unless the kind is an actor.
-    pub(crate) actor: Option<ActorSettings>,
+    pub(crate) actor: Option<ErasedActor>,
 }
 
 impl KindSettings {
@@ -165,7 +165,7 @@ impl KindSettings {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct ActorSettings {
+pub(crate) struct ErasedActor {
     /// The length of the user's part of an encoded state.
     pub(crate) state_len: fn(&[u8]) -> usize,
     /// Describes the dead letters in an encoded state.
@@ -180,7 +180,7 @@ pub(crate) struct ActorSettings {
     pub(crate) expires: bool,
 }
 
-impl ActorSettings {
+impl ErasedActor {
     fn users_part(self, state: &[u8]) -> &[u8] {
         &state[state.len() - (self.state_len)(state)..]
     }
@@ -331,7 +331,7 @@ pub(crate) fn decode<A: DeserializeOwned, S: Default + DeserializeOwned>(
     Ok((args, state.map_err(why)?))
 }
 
-struct Stepped<T>(Arc<T>, Option<ActorSettings>);
+struct Stepped<T>(Arc<T>, Option<ErasedActor>);
 
 impl<T: Task> AnyKind for Stepped<T> {
     fn versions(&self) -> Versions {

@@ -27,7 +27,7 @@ impl Cx {
     ///
     /// | in | save each input with | after `None` |
     /// |---|---|---|
-    /// | a [`Run`](crate::Run) | `checkpoint` | Return. A last `checkpoint` saves its state, and then returns an error. |
+    /// | a [`Run`](crate::tasks::Run) | `checkpoint` | Return. A last `checkpoint` saves its state, and then returns an error. |
     /// | a [`Task`](crate::Task) | [`Step::More`](crate::Step::More) | Return `Step::More`, which keeps the state. |
     /// | a flow's step | [`checkpoint`](crate::flow::StepCx::checkpoint) | Return. The step is repeated from its partial result. |
     ///

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::envelope;
+use crate::messaging::attachment::own_state;
 use crate::msgpack;
-use crate::post::attachment::own_state;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::limits;
 use crate::rules::timeline::FlowRecord;

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use tokio::time::Instant;
 
 use super::{Cx, Wait};
-use crate::post::{EventPosition, Message, Open, Request, Until, open};
+use crate::messaging::{EventPosition, Message, Open, Request, Until, open};
 use crate::rules::branch;
 
 /// # Messages
@@ -44,7 +44,7 @@ impl Cx {
     /// next step begins at once, and no attempt is used up. A fatal error still ends the run, and
     /// [`Error::retry_after`](crate::Error::retry_after) still delays the next step.
     ///
-    /// After `None`, a [`Run`](crate::Run) calls `checkpoint` instead of returning. Work that a
+    /// After `None`, a [`Run`](crate::tasks::Run) calls `checkpoint` instead of returning. Work that a
     /// step only `select!`s with this call needs a slot only while it is being polled.
     ///
     /// ```
@@ -100,7 +100,9 @@ impl Cx {
         let _waiting = self.waiting(Wait::Message);
         loop {
             // A pause must not keep the answers that the step holds from being saved.
-            if self.shared().paused_by().is_some() && self.shared().inbox.desk().ends_step(true) {
+            if self.shared().paused_by().is_some()
+                && self.shared().inbox.serving_state().ends_step(true)
+            {
                 return None;
             }
             self.until_resumed().await.ok()?;
@@ -118,6 +120,6 @@ impl Cx {
     /// Returns the position of the run's last event. Send it with a copy of the state, so that the
     /// receiver can subscribe [after](crate::events::Subscribing::after) it.
     pub fn event_position(&self) -> EventPosition {
-        self.shared().inbox.desk().position()
+        self.shared().inbox.serving_state().position()
     }
 }

@@ -12,6 +12,7 @@ use crate::rules::mode::Mode;
 mod activity;
 mod capacity;
 pub(crate) mod carried;
+mod checkpoint_chain;
 pub(crate) mod codec;
 mod commands;
 mod cx;
@@ -19,12 +20,10 @@ mod declared;
 pub(crate) mod dropped;
 pub(crate) mod erased;
 pub(crate) mod failed_children;
-mod hold;
 mod idle_wait;
 pub(crate) mod inputs;
 mod kinds;
 pub(crate) mod last;
-mod line;
 pub(crate) mod majority_wait;
 mod messages;
 mod meter;
@@ -34,18 +33,19 @@ mod polls;
 pub(crate) mod probe;
 mod process;
 pub(crate) mod protection;
-mod pulse;
 pub(crate) mod rate_waits;
 mod reconcile;
 mod replaced;
 mod resumable;
 mod retry;
 pub(crate) mod rewind;
+mod row_lease;
 mod run;
 mod runner;
-mod scrutiny;
+mod runtime_heartbeat;
 pub(crate) mod signals;
 mod slots;
+mod state_checks;
 mod step_gate;
 mod step_local;
 pub(crate) mod survey;
@@ -55,28 +55,28 @@ pub(crate) mod tests;
 pub(crate) mod timeouts;
 mod typed;
 pub(crate) mod undo;
-mod undo_line;
+mod undo_queue;
 pub(crate) mod yielding;
 
 pub(crate) use self::activity::{Account, ChildWait, Held, Wait};
 pub(crate) use self::capacity::Limit as SlotLimit;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use self::checkpoint_chain::SMALL;
+pub(crate) use self::checkpoint_chain::Throttle;
 pub use self::codec::{DecodeError, EncodeError, Value};
 pub(crate) use self::commands::{Permit, changed, gated};
 pub(crate) use self::cx::ChildLimit;
 pub use self::cx::{Cx, Tracked};
 pub(crate) use self::cx::{Host, Shared};
 pub use self::erased::Job;
-pub(crate) use self::hold::Arrival;
 pub(crate) use self::kinds::Kinds;
 pub use self::kinds::RegisterError;
 pub(crate) use self::last::unpack as unpack_last;
-#[cfg(any(test, feature = "testing"))]
-pub(crate) use self::line::SMALL;
-pub(crate) use self::line::Throttle;
 pub use self::process::ChildProcess;
 pub use self::reconcile::{Branch, Reconciled};
 pub use self::resumable::assert_resumable;
 pub use self::retry::Retry;
+pub(crate) use self::row_lease::Arrival;
 pub use self::run::{Run, RunCx, Running};
 pub(crate) use self::runner::{Blocking, Launch, ProtectionChange, Runner, RunnerConfig};
 pub(crate) use self::task_loop::actors::MAX_ACTOR_STATE;
@@ -245,7 +245,7 @@ pub trait Task: Send + Sync + 'static {
     /// The state is encoded as MessagePack with field names, so the type must serialize in a
     /// self-describing way, as derived implementations do.
     ///
-    /// The limit is 64 MiB when encoded. A [`Warning`](crate::NodeEvent::Warning) event reports a
+    /// The limit is 64 MiB when encoded. A [`Warning`](crate::events::NodeEvent::Warning) event reports a
     /// state that has reached half of the limit. A task whose state exceeds the limit is parked
     /// with the last state that fit. To continue, deploy a build that stores less and `resume` the
     /// task.
@@ -453,7 +453,8 @@ pub trait Task: Send + Sync + 'static {
     /// After an error or a panic, the branch with more progress wins, as by default.
     ///
     /// ```
-    /// # use handover::{Branch, Cx, Reconciled, Result, Step, Task};
+    /// # use handover::tasks::{Branch, Reconciled};
+    /// # use handover::{Cx, Result, Step, Task};
     /// # use std::collections::BTreeSet;
     /// # struct Index;
     /// impl Task for Index {
@@ -503,7 +504,7 @@ pub trait Task: Send + Sync + 'static {
     /// |---|---|
     /// | a drain | The node hands its other tasks over, and stays a member until the step ends. It begins no further step that could outlast its budget. |
     /// | a pause of the task, its kind or its key; a move; rebalancing | It takes effect when the step ends. [`Cx::stopping`] and [`Cx::leaving`] stay silent until then. |
-    /// | [`Node::can_stop`](crate::Node::can_stop) | The verdict is "wait". |
+    /// | `handover can-stop` | The verdict is "wait". |
     /// | a cancel, a second stop signal, self-fencing, a conflict that this copy loses | The step is interrupted like any other. |
     /// | [`Task::timeout`], [`Task::run_timeout`] | They apply as usual. |
     ///

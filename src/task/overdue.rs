@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::commands::Permit;
+use crate::messaging::ServingState;
 use crate::mutex::Mutex;
-use crate::post::Desk;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::Name;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::mode::Mode;
 use crate::rules::time::Time;
 
@@ -31,7 +31,7 @@ enum Deposit {
     Empty,
     Waiting {
         deadline: Time,
-        checkpoint: Box<(Header, Bytes, Arc<Desk>)>,
+        checkpoint: Box<(Header, Bytes, Arc<ServingState>)>,
     },
     Committed(Position, Time),
 }
@@ -58,7 +58,7 @@ impl Overdue {
             let ((_, name), (mode, weak)) = first.remove_entry();
             let Some(deposit) = weak.upgrade() else { continue };
             let mut deposit = deposit.lock();
-            let (header, state, desk) = match &*deposit {
+            let (header, state, serving_state) = match &*deposit {
                 Deposit::Waiting { deadline, checkpoint } if *deadline <= now => &**checkpoint,
                 _ => continue,
             };
@@ -67,7 +67,7 @@ impl Overdue {
             {
                 let (position, mut header, mut state) =
                     (header.position, header.clone(), state.clone());
-                desk.attach_to(&mut header, &mut state);
+                serving_state.attach_to(&mut header, &mut state);
                 reserved.send(Event::Committed { header, state, is_forced: false });
                 *deposit = Deposit::Committed(position, now);
             } else {
@@ -82,14 +82,18 @@ impl Depositor {
     pub(super) fn deposit(
         &mut self,
         checkpoint: &(Header, Bytes),
-        desk: &Arc<Desk>,
+        serving_state: &Arc<ServingState>,
         due: Time,
         now: Time,
     ) {
         let deadline = due.max(now) + COMMIT_GRACE;
         *self.deposit.lock() = Deposit::Waiting {
             deadline,
-            checkpoint: Box::new((checkpoint.0.clone(), checkpoint.1.clone(), Arc::clone(desk))),
+            checkpoint: Box::new((
+                checkpoint.0.clone(),
+                checkpoint.1.clone(),
+                Arc::clone(serving_state),
+            )),
         };
         if self.listed.replace(deadline) != Some(deadline) {
             let key = (deadline, checkpoint.0.name.clone());

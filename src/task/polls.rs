@@ -12,24 +12,24 @@ use crate::mutex::Mutex;
 /// Counts the beginnings and the ends of the polls of one future: odd while one is under way. That costs a poll some ten
 /// nanoseconds; no clock is read.
 #[derive(Debug, Default)]
-struct Turns(AtomicU64);
+struct PollCounter(AtomicU64);
 
 /// What is being polled now; ends with it, also by a panic.
-struct Turn<'a>(&'a Turns);
+struct PollGuard<'a>(&'a PollCounter);
 
-impl Turns {
+impl PollCounter {
     /// The one who polls is the only one who writes.
     fn count(&self) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
     }
 
-    fn begin(&self) -> Turn<'_> {
+    fn begin(&self) -> PollGuard<'_> {
         self.count();
-        Turn(self)
+        PollGuard(self)
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for PollGuard<'_> {
     fn drop(&mut self) {
         self.0.count();
     }
@@ -46,7 +46,7 @@ pub(crate) struct Polls {
 /// One of them, as last looked at.
 #[derive(Debug)]
 struct Seen {
-    turns: Weak<Turns>,
+    turns: Weak<PollCounter>,
     at: u64,
     /// At so many looks in a row it was within the same poll.
     same: u32,
@@ -64,7 +64,7 @@ pub(crate) struct Look {
 impl Polls {
     /// Has a future be looked at for as long as it lives.
     pub(crate) fn watch<F: Future>(&self, future: F) -> Watched<F> {
-        let turns = Arc::<Turns>::default();
+        let turns = Arc::<PollCounter>::default();
         let mut seen = self.seen.lock();
         // There may be very many between two looks.
         if seen.len() == seen.capacity() {
@@ -117,7 +117,7 @@ impl Polls {
 
 /// See [`Polls::watch`].
 pub(crate) struct Watched<F> {
-    turns: Arc<Turns>,
+    turns: Arc<PollCounter>,
     future: Pin<Box<F>>,
 }
 

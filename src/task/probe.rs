@@ -22,8 +22,8 @@ use super::kinds::Registered;
 use super::signals::Inboxes;
 use super::slots::Slots;
 use crate::clock::SharedClock;
+use crate::messaging::{Inbox, Router, ServingStateOwner};
 use crate::mutex::Mutex;
-use crate::post::{DeskOwner, Inbox, Office};
 use crate::rules::branch::Header;
 use crate::rules::claim::Spec;
 use crate::rules::ids::Name;
@@ -46,7 +46,7 @@ pub(crate) enum Probed {
 
 /// This build's view of a sleeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum SleeperVerdict {
     Agrees,
     /// The task would do something else than its checkpoint's wait.
     Differs,
@@ -60,24 +60,26 @@ pub(super) async fn replay(
     cx: &Cx,
     (args, limits): (&[u8], Limits),
     (header, state): (&Header, &Bytes),
-) -> Verdict {
+) -> SleeperVerdict {
     if !kind.is_flow() || header.wait.is_none_or(|wait| wait.is_backoff || wait.failures > 0) {
-        return Verdict::Agrees;
+        return SleeperVerdict::Agrees;
     }
     let probing = async { kind.probe(args, (header.state_version, state), limits, cx).await };
     let stored = header.signals.as_ref().map_or(&[][..], |marks| &marks.awaited);
     let is_in = |some: &[Name], all: &[Name]| some.iter().all(|name| all.contains(name));
     match AssertUnwindSafe(timeout(REPLAY_TIMEOUT, probing)).catch_unwind().await {
-        Ok(Ok(Probed::Waits(now))) if is_in(&now, stored) && is_in(stored, &now) => Verdict::Agrees,
-        Ok(Ok(Probed::Misfit)) => Verdict::Misfit,
-        _ => Verdict::Differs,
+        Ok(Ok(Probed::Waits(now))) if is_in(&now, stored) && is_in(stored, &now) => {
+            SleeperVerdict::Agrees
+        }
+        Ok(Ok(Probed::Misfit)) => SleeperVerdict::Misfit,
+        _ => SleeperVerdict::Differs,
     }
 }
 
 /// Judges sleepers that no node has.
 pub(crate) struct Prober {
     pub(crate) clock: SharedClock,
-    pub(crate) office: Arc<Office>,
+    pub(crate) router: Arc<Router>,
     pub(crate) inboxes: Arc<dyn Inboxes>,
     pub(crate) limits: Limits,
     pub(crate) executable: Option<u64>,
@@ -90,7 +92,7 @@ impl Prober {
         kind: &Registered,
         spec: Spec,
         (header, state): (&Header, &Bytes),
-    ) -> Verdict {
+    ) -> SleeperVerdict {
         let (erased, limits, args) = (&*kind.erased, self.limits, spec.args.clone());
         let writing = Writing { limits, version: Arc::clone(&kind.writes) };
         let stored = Some((header.state_version, state));
@@ -100,13 +102,13 @@ impl Prober {
         }));
         match fits {
             Ok(true) if kind.settings.actor.is_some_and(|it| it.outdates_wait(header)) => {
-                Verdict::Differs
+                SleeperVerdict::Differs
             }
-            Ok(true) if !erased.is_flow() => Verdict::Agrees,
+            Ok(true) if !erased.is_flow() => SleeperVerdict::Agrees,
             Ok(true) => {
                 replay(erased, &self.idle_cx(spec, header), (&args, limits), (header, state)).await
             }
-            _ => Verdict::Misfit,
+            _ => SleeperVerdict::Misfit,
         }
     }
 
@@ -114,7 +116,7 @@ impl Prober {
     fn idle_cx(&self, spec: Spec, header: &Header) -> Cx {
         let lease = Lease { epoch: header.position.epoch, session: header.writer.clone() };
         let (name, clock) = (spec.name.clone(), Arc::clone(&self.clock));
-        let owner = DeskOwner {
+        let owner = ServingStateOwner {
             stopping: CancellationToken::new(),
             name,
             run: spec.run.uuid,
@@ -123,7 +125,7 @@ impl Prober {
         };
         let shared = Shared {
             quiet: Mutex::default(),
-            inbox: Inbox::new(Arc::clone(&self.office), owner),
+            inbox: Inbox::new(Arc::clone(&self.router), owner),
             spec,
             gate: None,
             handle: Handle::current(),

@@ -9,7 +9,7 @@ use super::codec::{Limits, Value, check_len};
 use super::erased::{self, Writing};
 use super::kinds::Registered;
 use crate::error::{Error, Result};
-use crate::post::attachment::{Attachment, by_promises};
+use crate::messaging::attachment::{Attachment, by_promises};
 use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Spec;
 use crate::rules::ids::NodeId;

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 
 use super::codec::{Limits, Value};
-use super::cx::Turn;
+use super::cx::StepIdentity;
 use super::dropped::{Loss, forgotten, loss};
 use super::erased::{
     AnyKind, Erased, Instance, Job, KindSettings, Unreadable, Writing, decode, encode,
@@ -213,7 +213,7 @@ struct Post {
 /// whose future was dropped from being mistaken for the answer to the next.
 struct Answer {
     number: u64,
-    turn: Turn,
+    turn: StepIdentity,
 }
 
 impl<S: Serialize + Send> RunCx<S> {

@@ -19,27 +19,27 @@ use tokio_util::task::AbortOnDropHandle;
 pub(crate) use self::protected::ProtectionChange;
 use self::protected::Watched;
 pub(crate) use self::runtime::Blocking;
-use super::capacity::{Capacity, Habit};
+use super::capacity::{Capacity, YieldHistory};
+use super::checkpoint_chain::Throttle;
 use super::commands::{Halt, LoopCommands, Permit};
 use super::cx::{Host, Shared};
 use super::erased::Wrap;
-use super::hold::{Arrival, Hold};
 use super::kinds::Kinds;
-use super::line::Throttle;
 use super::overdue::Overdue;
-use super::pulse::Pulse;
 use super::reconcile;
+use super::row_lease::{Arrival, RowLease};
+use super::runtime_heartbeat::RuntimeHeartbeat;
 use super::signals::{Inboxes, Reader};
 use super::slots::Slots;
 use super::step_gate::StepGate;
 use super::task_loop::Past;
 use crate::clock::SharedClock;
-use crate::post::Office;
+use crate::messaging::Router;
 use crate::rules::branch::{Ancestor, Header, Position};
 use crate::rules::claim::Spec;
 use crate::rules::controls::Controls;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::io::{Event, FenceDeadlines, Origin, Stop, Stuck};
+use crate::rules::interface::{Event, FenceDeadlines, Origin, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
 use crate::rules::reconcile::Choice;
@@ -68,7 +68,7 @@ pub(crate) struct RunnerConfig {
     /// that it has moved; then the task counts as unstoppable. As long as a task has to stop where its mode fences.
     pub(crate) closure_grace: Duration,
     /// Where messages to tasks arrive.
-    pub(crate) office: Arc<Office>,
+    pub(crate) router: Arc<Router>,
     /// Where the signals of tasks wait that no store keeps.
     pub(crate) inboxes: Arc<dyn Inboxes>,
     /// Where retried runs that no store keeps wait for their turn.
@@ -107,7 +107,7 @@ pub(crate) struct Runner {
     overdue: Overdue,
     capacity: Arc<Capacity>,
     /// Of the user's runtime.
-    pulse: Pulse,
+    pulse: RuntimeHeartbeat,
     /// At so many looks in a row nothing had run there.
     still: u32,
 }
@@ -115,14 +115,14 @@ pub(crate) struct Runner {
 struct Entry {
     shared: Arc<Shared>,
     commands: watch::Sender<LoopCommands>,
-    hold: Option<Arc<Hold>>,
+    row_lease: Option<Arc<RowLease>>,
     /// Set just before the last event is sent: nothing of the task runs any more.
     over: Arc<AtomicBool>,
     /// Set once it has been sent.
     told: Arc<AtomicBool>,
     /// The control loop has handled that event, for which it needs the hold, the progress and a flow's record.
     is_handled: bool,
-    habit: Habit,
+    yield_history: YieldHistory,
     /// None if no step of the task's kind can be protected.
     watched: Option<Box<Watched>>,
     /// Dropped with its entry: that ends the loop, and with it everything of the task but closures.
@@ -158,7 +158,7 @@ impl Runner {
         Self {
             slots: Slots::new(config.slots, config.handle.clone()),
             capacity: Capacity::new(config.max_running),
-            pulse: Pulse::new(&config.handle),
+            pulse: RuntimeHeartbeat::new(&config.handle),
             overdue: Overdue::default(),
             still: 0,
             config,
@@ -194,17 +194,19 @@ impl Runner {
 
     /// Passes a loop's commit, or its stop, on to the store that decides about its task.
     pub(crate) fn tell_store(&self, event: &Event) {
-        let hold = |name| self.tasks.get(name).and_then(|entry| entry.hold.as_ref());
+        let row_lease = |name| self.tasks.get(name).and_then(|entry| entry.row_lease.as_ref());
         match event {
             Event::Committed { header, state, .. } => {
-                hold(&header.name).inspect(|hold| hold.keep(Some((header, state))))
+                row_lease(&header.name).inspect(|row_lease| row_lease.keep(Some((header, state))))
             }
             Event::Stopped { name, final_checkpoint, .. }
             | Event::Stuck { name, final_checkpoint, .. } => {
-                hold(name).inspect(|hold| hold.release(final_checkpoint.as_ref()))
+                row_lease(name).inspect(|row_lease| row_lease.release(final_checkpoint.as_ref()))
             }
             // Only after a panic of the loop itself does the store lack the end.
-            Event::Ended { name, .. } => hold(name).inspect(|hold| hold.release(None)),
+            Event::Ended { name, .. } => {
+                row_lease(name).inspect(|row_lease| row_lease.release(None))
+            }
             _ => None,
         };
     }
@@ -224,14 +226,17 @@ impl Runner {
     /// Lets each task sleep in the store that no other live node claims any more.
     pub(crate) fn note_sole_claims(&self, is_sole: impl Fn(&Name) -> bool) {
         for (name, entry) in &self.tasks {
-            let waiting = entry.hold.as_ref().filter(|hold| !hold.is_sole.load(Ordering::Relaxed));
-            waiting.inspect(|hold| hold.is_sole.store(is_sole(name), Ordering::Relaxed));
+            let waiting = entry
+                .row_lease
+                .as_ref()
+                .filter(|row_lease| !row_lease.is_sole.load(Ordering::Relaxed));
+            waiting.inspect(|row_lease| row_lease.is_sole.store(is_sole(name), Ordering::Relaxed));
         }
     }
 
     /// Whether an store decides about any task that has not stopped.
     pub(crate) fn has_holds(&self) -> bool {
-        self.tasks.values().any(|entry| entry.hold.is_some() && !entry.is_over())
+        self.tasks.values().any(|entry| entry.row_lease.is_some() && !entry.is_over())
     }
 
     /// The machine has given up the name, so its ended loop counts as idle no more.
@@ -241,18 +246,26 @@ impl Runner {
 
     /// Whether a task's loop has, or is asking for, the store's right to run `run`.
     pub(crate) fn holds(&self, name: &Name, run: uuid::Uuid) -> bool {
-        self.tasks.get(name).and_then(|it| it.hold.as_ref()).is_some_and(|hold| hold.holds(run))
+        self.tasks
+            .get(name)
+            .and_then(|it| it.row_lease.as_ref())
+            .is_some_and(|row_lease| row_lease.holds(run))
     }
 
     /// Whether a task's loop has yet to give its run a row.
     pub(crate) fn is_importing(&self, name: &Name) -> bool {
         let running = self.tasks.get(name).filter(|it| !it.is_over());
-        running.and_then(|it| it.hold.as_ref()).is_some_and(|hold| hold.is_importing())
+        running
+            .and_then(|it| it.row_lease.as_ref())
+            .is_some_and(|row_lease| row_lease.is_importing())
     }
 
     /// Asks the store whether it still accepts each task.
     pub(crate) fn check_holds(&self) {
-        self.tasks.values().filter_map(|entry| entry.hold.as_ref()).for_each(Hold::recheck);
+        self.tasks
+            .values()
+            .filter_map(|entry| entry.row_lease.as_ref())
+            .for_each(RowLease::recheck);
     }
 
     /// Has these tasks, or else all tasks, look into their inboxes.
@@ -361,7 +374,7 @@ impl Runner {
     /// when the store has answered, or tasks would queue there instead.
     pub(crate) fn free_slot(&mut self, name: &Name) {
         let stopped = self.tasks.get(name).filter(|entry| entry.is_over());
-        match stopped.and_then(|entry| entry.hold.as_ref()?.releasing()) {
+        match stopped.and_then(|entry| entry.row_lease.as_ref()?.releasing()) {
             Some(released) => self.slots.free_after(name, released),
             None => self.slots.free(name),
         }
@@ -388,7 +401,7 @@ impl Runner {
     ) {
         if let Some(entry) = self.tasks.get(name)
             && replicas >= wanted.min(1)
-            && entry.hold.is_none()
+            && entry.row_lease.is_none()
         {
             entry.commands.send_if_modified(|commands| {
                 let newer = (commands.acknowledged, !commands.is_unconfirmed)
@@ -400,7 +413,7 @@ impl Runner {
                 // Most tasks never wait for an acknowledgement, and need not wake for one.
                 let Shared { has_forced, reader, inbox, .. } = &*entry.shared;
                 let waits = has_forced.load(Ordering::Relaxed) || reader.get().is_some();
-                newer && (waits || inbox.desk().is_used())
+                newer && (waits || inbox.serving_state().is_used())
             });
         }
     }
@@ -447,14 +460,14 @@ impl Runner {
     }
 
     /// Drops the keys and events that have expired. Call it once a second.
-    pub(crate) fn tidy_desks(&self) {
-        self.tasks.values().for_each(|entry| entry.shared.inbox.desk().tidy());
+    pub(crate) fn tidy_serving_states(&self) {
+        self.tasks.values().for_each(|entry| entry.shared.inbox.serving_state().tidy());
     }
 
     /// At most `limit` tasks that have begun or ceased to mostly wait. Call it once a second.
     pub(crate) fn sample_waits(&mut self, limit: usize) -> Vec<(Name, Epoch, bool)> {
         let changed = self.tasks.iter_mut().filter_map(|(name, entry)| {
-            let waits = entry.habit.sample(&entry.shared.slot_handle)?;
+            let waits = entry.yield_history.sample(&entry.shared.slot_handle)?;
             Some((name.clone(), entry.commands.borrow().lease.epoch, waits))
         });
         changed.take(limit).collect()

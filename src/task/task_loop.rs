@@ -1,6 +1,7 @@
 //! The loop of one task: boundary, step, boundary, until it ends or is told to stop.
 
 pub(super) mod actors;
+mod attempt;
 mod backoff;
 mod boundary;
 mod carrying;
@@ -19,45 +20,41 @@ mod sleep;
 mod suspicion;
 mod undo_turn;
 mod undoing;
-mod users;
+mod user_code;
 mod waits;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::Histogram;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use metrics::Histogram;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::Span;
 
 use self::holding::Unclaimed;
-use self::interruption::{drop_time, note_drop};
 use self::leaving::Pace;
 pub(crate) use self::run_start::RetryQueue;
-use self::run_start::keep_initial;
 use self::sleep::Sleep;
-use self::users::{discard, guarded};
-use self::waits::{Waits, watched};
+use self::user_code::discard;
+use self::waits::Waits;
 use super::Step;
 use super::carried::Carried;
-use super::commands::{Halt, Wires, changed, gated};
-use super::cx::{Cx, Turn};
+use super::checkpoint_chain::CheckpointChain;
+use super::commands::{Halt, LoopChannels, changed};
+use super::cx::Cx;
 use super::erased::{self, AnyKind, Instance, KindSettings, Unreadable, Wrap, Writing};
 use super::kinds::Registered;
-use super::line::Line;
 use super::meter::KindMeter;
 use super::runner::RunnerConfig;
-use super::scrutiny::{Length, Scrutiny};
+use super::state_checks::StateChecks;
 use super::timeouts::Timeouts;
-use crate::error::{Error, Result, one_line};
+use crate::error::{Error, Result};
 use crate::planted::{Bug, planted};
-use crate::rules::branch::{Position, Wait};
+use crate::rules::branch::Position;
 use crate::rules::claim::{RetryDelay, Spec};
-use crate::rules::io::{Event, Outcome, Stuck};
+use crate::rules::interface::{Event, Outcome, Stuck};
 use crate::rules::time::Time;
 
 /// The past of a task that starts.
@@ -105,8 +102,8 @@ pub(crate) struct TaskLoop {
     settings: Arc<KindSettings>,
     writing: Writing,
     cx: Cx,
-    line: Line,
-    wires: Wires,
+    chain: CheckpointChain,
+    channels: LoopChannels,
     past: Past,
     timeouts: Timeouts,
     /// A step that takes longer is warned about.
@@ -135,7 +132,7 @@ pub(crate) struct TaskLoop {
     warned: bool,
     /// The loop has returned to the runtime during its last step, or has only just been spawned.
     has_yielded: bool,
-    scrutiny: Scrutiny,
+    state_checks: StateChecks,
     /// Set once the task would have stopped, but for its open calls: whether a step has begun since.
     has_served_on: Option<bool>,
     /// When the store let this loop begin a run that had no state.
@@ -184,8 +181,8 @@ impl TaskLoop {
         spec: Spec,
         kind: Registered,
         cx: Cx,
-        line: Line,
-        wires: Wires,
+        chain: CheckpointChain,
+        channels: LoopChannels,
         past: Past,
         config: &RunnerConfig,
     ) -> Box<Self> {
@@ -198,11 +195,11 @@ impl TaskLoop {
                 "at" => "commit",
             ),
         };
-        let scrutiny = Scrutiny::after(line.kept_seq());
+        let state_checks = StateChecks::after(chain.kept_seq());
         let failures =
-            Failures { in_a_row: past.failed, at: line.seq(), careful: false, unreported: None };
-        let is_blamed = wires.commands.borrow().is_blamed;
-        let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), wires.events.clone()));
+            Failures { in_a_row: past.failed, at: chain.seq(), careful: false, unreported: None };
+        let is_blamed = channels.commands.borrow().is_blamed;
+        let waits = is_blamed.then(|| Waits::new(Arc::clone(cx.shared()), channels.events.clone()));
         // What it is moved through is one future inside another, and each would hold all of it.
         Box::new(Self {
             spec,
@@ -211,8 +208,8 @@ impl TaskLoop {
             settings: kind.settings,
             kind: kind.erased,
             cx,
-            line,
-            wires,
+            chain,
+            channels,
             past,
             drain_budget: config.drain_budget,
             jitter: config.jitter,
@@ -230,7 +227,7 @@ impl TaskLoop {
             turn: None,
             warned: false,
             has_yielded: true,
-            scrutiny,
+            state_checks,
             has_served_on: None,
             began_anew: None,
         })
@@ -238,8 +235,8 @@ impl TaskLoop {
 
     /// Runs the task. The event returned is the last: when it is there, nothing of the task runs.
     pub(crate) async fn run(mut self: Box<Self>) -> Event {
-        if let Some(hold) = self.wires.hold.clone() {
-            match Box::pin(self.claim(hold)).await {
+        if let Some(row_lease) = self.channels.row_lease.clone() {
+            match Box::pin(self.claim(row_lease)).await {
                 Ok(()) => {}
                 Err(Unclaimed::Stop) => return Box::pin(self.stopped(None)).await,
                 Err(Unclaimed::Ended(outcome)) => return self.last_event(outcome),
@@ -314,7 +311,8 @@ impl TaskLoop {
                     // Nor is a write that its fencing token was too old for.
                     let is_interrupted = self.cx.local.interrupted_at().is_some();
                     let is_excused = (error.is_moved() && (is_interrupted || self.cx.winds_down()))
-                        || (self.wires.hold.is_some() && Box::pin(self.was_outdated()).await);
+                        || (self.channels.row_lease.is_some()
+                            && Box::pin(self.was_outdated()).await);
                     if is_excused {
                         if self.obey().0.is_some() {
                             self.cx.shared().leaves.cancel();
@@ -343,7 +341,7 @@ impl TaskLoop {
                     Ok(false) => {}
                     Err(exit) => return Box::pin(self.exit(exit)).await,
                 }
-                let step = self.line.seq();
+                let step = self.chain.seq();
                 match self.failed(&error) {
                     Ok(delay) => {
                         asleep = Some(Box::pin(self.back_off(&error, delay, false)).await);
@@ -366,8 +364,8 @@ impl TaskLoop {
     async fn tell_failing(&mut self) {
         let times = self.failures.in_a_row;
         if times.is_multiple_of(self.retry().of_one_node()) {
-            let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
-            Box::pin(self.wires.send(Event::Failing { name, epoch, failures: times })).await;
+            let (name, epoch) = (self.spec.name.clone(), self.chain.lease().epoch);
+            Box::pin(self.channels.send(Event::Failing { name, epoch, failures: times })).await;
         }
     }
 
@@ -380,259 +378,17 @@ impl TaskLoop {
             return Ok(());
         }
         self.survey()?;
-        let state = self.line.stepped().map(|(header, state)| (header.state_version, state));
+        let state = self.chain.stepped().map(|(header, state)| (header.state_version, state));
         let opened = erased::open(self.kind.as_ref(), &self.spec.args, state, self.writing.clone());
         let opened = opened.map(|instance| match &self.wrap {
             Some(wrap) => wrap(instance),
             None => instance,
         });
         self.instance =
-            Some(opened.map_err(|Unreadable(why)| match self.line.other_revision() {
+            Some(opened.map_err(|Unreadable(why)| match self.chain.other_revision() {
                 Some(by) => format!("{why}; revision {by} wrote its state, and can resume it"),
                 None => why,
             })?);
-        Ok(())
-    }
-
-    /// One attempt at a step, subject to the permit and to a command to stop.
-    async fn attempt(&mut self) -> Attempt {
-        if let Some(error) = self.timeouts.of_run(self.wires.now()) {
-            return Attempt::Aborted(error);
-        }
-        if let Err(why) = self.open() {
-            return Attempt::Unreadable(why);
-        }
-        let Some(instance) = &mut self.instance else { return Attempt::Interrupted };
-        let needs_header = self.timeouts.limits_run() || self.settings.is_declared;
-        if needs_header && self.line.kept().is_none() && !self.line.is_ahead() {
-            keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
-        }
-        let token = self.wires.commands.borrow().token;
-        if token.is_none() && self.wires.hold.is_some() {
-            // The store has refused this copy since the boundary. No step may see the epoch of gossip as its token.
-            return Attempt::Interrupted;
-        }
-        self.cx.begin(Turn {
-            lease: self.line.lease().clone(),
-            token,
-            seq: self.line.seq(),
-            attempt: self.failures.in_a_row + 1,
-        });
-        let started = self.wires.now();
-        let gate = self.wires.gate.clone();
-        self.cx.shared().account.lock().begin(started, self.line.seq() + 1);
-        self.cx.shared().account.lock().has_unkept_steps = self.line.is_ahead();
-        let expiry = self.timeouts.expiry(self.cx.shared());
-        let shared = Arc::clone(self.cx.shared());
-        let step = pin!(guarded(instance.as_mut(), &mut self.cx, expiry));
-        let mut step = pin!(gated(gate, watched(self.waits.as_deref_mut(), step)));
-        let mut step = std::future::poll_fn(|context| {
-            let polled = step.as_mut().poll(context);
-            self.has_yielded |= polled.is_pending();
-            polled
-        });
-        let mut may_warn = !self.warned;
-        let result = loop {
-            let served = shared.inbox.desk().change();
-            let (halt, commits_requested) =
-                obey(&mut self.wires, &mut self.line, &mut self.awaited);
-            let time_left = match halt {
-                Some(Halt::By(time)) => Some(self.wires.until(drop_time(&shared, time))),
-                _ => None,
-            };
-            // A long step must not keep the state before it from being committed.
-            let uncommitted = self.line.is_uncommitted();
-            let permitted = self.wires.is_permitted();
-            let wait = if self.commits < commits_requested {
-                Duration::ZERO
-            } else {
-                self.wires.until(self.line.due_at())
-            };
-            let warn = may_warn.then(|| self.wires.until(started + self.drain_budget));
-            // One timer is enough for a short step: after the commit, this loop sets the other.
-            let warn = warn.filter(|warn| !(uncommitted && permitted && wait < *warn));
-            tokio::select! {
-                biased;
-                result = &mut step => break result,
-                () = changed(&mut self.wires.commands) => {}
-                () = sleep(time_left.unwrap_or_default()), if time_left.is_some() => {
-                    // The step may have left a wait for input since the timer was set.
-                    if shared.protected().is_some() {
-                        continue;
-                    }
-                    self.pace.note(self.wires.now().since(started));
-                    note_drop(&shared, self.pace.last);
-                    return Attempt::Interrupted;
-                }
-                () = changed(&mut self.wires.permit), if uncommitted && !permitted => {}
-                // A caller or a subscriber may have begun to wait for the commit.
-                () = served, if uncommitted && !wait.is_zero() => {}
-                permit = reserve_event(&self.wires.events, wait), if uncommitted && permitted => {
-                    // The permit may have lapsed while the event channel was full.
-                    if self.wires.is_permitted()
-                        && let Some(event) =
-                            committed(&mut self.line, &self.meters, self.wires.now(), false)
-                    {
-                        permit.send(event);
-                    }
-                }
-                () = sleep(warn.unwrap_or_default()), if warn.is_some() => {
-                    may_warn = false;
-                    if shared.protected().is_some() {
-                        continue;
-                    }
-                    // A wait in the library yields to a drain.
-                    let account = shared.account.lock();
-                    if account.waits() || account.uses_idle {
-                        continue;
-                    }
-                    self.warned = true;
-                    tracing::warn!(
-                        target: "handover::task",
-                        budget = ?self.drain_budget,
-                        "a step takes longer than the drain budget: a drain would drop it; \
-                         make steps shorter, or set `uninterrupted_for`",
-                    );
-                }
-            }
-        };
-        self.pace.note(self.wires.now().since(started));
-        self.meters.step.record(self.pace.last);
-        if result.is_ok() {
-            self.meters.of_kind.stepped(self.wires.now().since(shared.account.lock().busy_since));
-        }
-        match result {
-            Ok(step) => Attempt::Stepped(step),
-            Err(error) if error.is_unreadable() => Attempt::Unreadable(error.to_string()),
-            Err(error) => Attempt::Failed(error),
-        }
-    }
-
-    /// A step has gone well, and others may follow.
-    async fn settle(&mut self, wait: Option<Wait>) -> Result<()> {
-        self.line.advance();
-        if let Some(wait) = wait {
-            self.line.begin_wait(wait, self.wires.clock.wall_ms());
-        }
-        self.cx.shared().account.lock().stepped(self.wires.now());
-        self.unkept += self.pace.last;
-        let forced = self.cx.takes_force() | self.has_read_signal();
-        if !forced && self.cx.shared().leaves.is_cancelled() {
-            self.keep_last_step()?;
-        } else if forced || self.wires.now() >= self.line.due_at() {
-            self.commit(forced).await?;
-            // The control loop may share this thread, and is to have the commit before the next step.
-            self.has_yielded = false;
-            self.failures.careful &=
-                self.failures.in_a_row > 0 || self.line.seq() <= self.failures.at;
-        } else if !self.settings.lazy_encoding
-            || self.line.is_small()
-            || self.failures.careful
-            || self.cx.shared().account.lock().uses_idle
-            || self.line.desk().is_waited_for()
-            || self.scrutiny.keeps(self.line.seq())
-        {
-            // The next step borrows the state, and may wait, block or fail.
-            self.keep()?;
-            self.line.deposit(self.wires.now());
-        }
-        self.follow_undo();
-        if self.failures.in_a_row > 0 && self.line.seq() > self.failures.at {
-            self.failures.in_a_row = 0;
-            self.cx.shared().account.lock().attempts = 0;
-        }
-        Ok(())
-    }
-
-    /// Encodes the newest state.
-    fn keep(&mut self) -> Result<()> {
-        if !self.line.is_ahead() {
-            return Ok(());
-        }
-        if let Some(instance) = &mut self.instance {
-            let encoded = self.cx.writing(|| catch_unwind(AssertUnwindSafe(|| instance.encode())));
-            let own = encoded.unwrap_or_else(|panic| Err(Error::panicked("encoding", &*panic)))?;
-            let (state, carried) = self.with_carried(&own)?;
-            self.review_actor_state(&state)?;
-            let before = Length { seq: self.line.kept_seq(), bytes: self.line.kept_len() };
-            let now = Length { seq: self.line.seq(), bytes: state.1.len() };
-            let read = || {
-                let opened = Some((own.0, &own.1));
-                let kind = &*self.kind;
-                let instance = erased::open(kind, &self.spec.args, opened, self.writing.clone())?;
-                discard(Some(instance));
-                // Only the user's own code can tell of an older version.
-                let is_newest = state.0 == kind.versions().newest;
-                Ok(match is_newest {
-                    true => kind.forgets(&own.1, &self.writing.limits),
-                    false => Vec::new(),
-                })
-            };
-            let limit = self.writing.limits.state;
-            let troubles = self.scrutiny.look(before, now, limit, read);
-            for trouble in troubles {
-                let text = trouble.text(&self.spec, self.kind.state_type(), limit);
-                // Whoever reads the log is to know in any case.
-                if let Err(unsent) = self.wires.events.try_send(Event::Warning { text })
-                    && let Event::Warning { text } = unsent.into_inner()
-                {
-                    tracing::warn!(target: "handover::task", "{}", one_line(text));
-                }
-            }
-            self.line.keep(state, self.cx.reported(), self.wires.clock.wall_ms());
-            self.carried = carried;
-            self.annotate();
-            self.annotate_children();
-            self.annotate_failure();
-            self.unkept = Duration::ZERO;
-        }
-        Ok(())
-    }
-
-    /// What the task makes cannot be kept any more, and steps before that went well whose states were not kept: they are
-    /// repeated, and each is kept, up to the one that cannot be. False if there is nothing to win.
-    fn repeats_closely(&mut self) -> bool {
-        let seq = self.line.seq();
-        if self.line.ahead() <= 1 || !self.scrutiny.closes_in(seq) {
-            return false;
-        }
-        tracing::info!(target: "handover::task", seq, "repeating the steps since the last kept state, and keeping the state after each step");
-        discard(self.instance.take());
-        self.fall_back();
-        true
-    }
-
-    fn fall_back(&mut self) {
-        self.cx.shared().processes.kill(|_| true);
-        self.line.fall_back();
-        self.unkept = Duration::ZERO;
-        self.cx.shared().account.lock().fall_back(self.line.seq() + 1);
-        let kept = self.line.kept();
-        self.cx.report(kept.and_then(|(header, _)| header.progress.clone()));
-        self.restore_annotations();
-        self.restore_children();
-    }
-
-    /// Sends the newest state out, once permitted. If the task is told to stop before that, what it
-    /// leaves behind carries the state instead.
-    async fn commit(&mut self, forced: bool) -> Result<()> {
-        self.cx.shared().has_forced.fetch_or(forced, std::sync::atomic::Ordering::Relaxed);
-        self.keep()?;
-        while self.permitted().await {
-            // Reserve the channel's capacity first. An event that waited for it would enlarge every task's future.
-            let room = reserve_event(&self.wires.events, Duration::ZERO).await;
-            if !self.wires.is_permitted() {
-                continue;
-            }
-            let event = committed(&mut self.line, &self.meters, self.wires.now(), forced);
-            if let Some(event) = event {
-                room.send(event);
-                if forced {
-                    self.awaited = self.line.committed();
-                }
-            }
-            break;
-        }
         Ok(())
     }
 
@@ -642,13 +398,13 @@ impl TaskLoop {
             if self.must_stop() {
                 return false;
             }
-            if self.wires.is_permitted() {
+            if self.channels.is_permitted() {
                 return true;
             }
             tokio::select! {
                 biased;
-                () = changed(&mut self.wires.commands) => {}
-                () = changed(&mut self.wires.permit) => {}
+                () = changed(&mut self.channels.commands) => {}
+                () = changed(&mut self.channels.permit) => {}
             }
         }
     }
@@ -658,16 +414,20 @@ impl TaskLoop {
     }
 
     fn obey(&mut self) -> (Option<Halt>, u64) {
-        obey(&mut self.wires, &mut self.line, &mut self.awaited)
+        obey(&mut self.channels, &mut self.chain, &mut self.awaited)
     }
 }
 
 /// Reads the commands. A new lease applies to commits at once, and to a step when that begins.
-fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (Option<Halt>, u64) {
-    let commands = wires.commands.borrow_and_update();
-    if commands.lease.epoch > line.lease().epoch {
-        line.reepoch(&commands.lease);
-        line.deposit(wires.clock.boot());
+fn obey(
+    channels: &mut LoopChannels,
+    chain: &mut CheckpointChain,
+    awaited: &mut Option<Position>,
+) -> (Option<Halt>, u64) {
+    let commands = channels.commands.borrow_and_update();
+    if commands.lease.epoch > chain.lease().epoch {
+        chain.reepoch(&commands.lease);
+        chain.deposit(channels.clock.boot());
         Span::current().record("epoch", commands.lease.epoch.0);
     }
     let (halt, commits, acknowledged) = (commands.halt, commands.commits, commands.acknowledged);
@@ -677,7 +437,7 @@ fn obey(wires: &mut Wires, line: &mut Line, awaited: &mut Option<Position>) -> (
     if *awaited <= acknowledged {
         *awaited = None;
     }
-    confirmed.into_iter().for_each(|position| line.acknowledged(position));
+    confirmed.into_iter().for_each(|position| chain.acknowledged(position));
     (halt, commits)
 }
 
@@ -694,10 +454,19 @@ async fn reserve_event(events: &mpsc::Sender<Event>, wait: Duration) -> mpsc::Pe
 }
 
 /// The event that commits the kept state.
-fn committed(line: &mut Line, meters: &Meters, now: Time, forced: bool) -> Option<Event> {
-    let (header, state, age) = line.commit(now)?;
+fn committed(
+    chain: &mut CheckpointChain,
+    meters: &Meters,
+    now: Time,
+    forced: bool,
+) -> Option<Event> {
+    let (header, state, age) = chain.commit(now)?;
     if let Some(age) = age {
         meters.age.record(age);
     }
-    Some(Event::Committed { header, state, is_forced: forced || line.desk().is_waited_for() })
+    Some(Event::Committed {
+        header,
+        state,
+        is_forced: forced || chain.serving_state().is_waited_for(),
+    })
 }

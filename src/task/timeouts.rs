@@ -12,7 +12,7 @@ use crate::rules::branch::RunStart;
 use crate::rules::time::Time;
 
 /// The error of a step or a run that has exceeded its time limit. The task's loop makes it; it appears in logs, in
-/// [`Activity::last_error`](crate::inspect::Activity::last_error) and in [`OutputError::Failed`](crate::OutputError::Failed).
+/// [`Activity::last_error`](crate::inspect::Activity::last_error) and in [`OutputError::Failed`](crate::errors::OutputError::Failed).
 #[derive(Debug, thiserror::Error)]
 enum TimedOut {
     #[error("{STEP} after {0:?} (`Task::timeout`)")]

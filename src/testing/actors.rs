@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::{Effects, Failure, Fault, Outcome, Report, TestRun, Trial, required};
 use crate::actor::{Actor, ActorRef, Adapter, CLOSED, Contains, Handler, Stored, encode_message};
 use crate::codec;
+use crate::messaging::Message;
 use crate::node::{MailError, detached};
-use crate::post::Message;
 use crate::task::Job;
 
 /// A [`Trial`] of one actor, with the actors that it sends to and the tasks that it starts.
@@ -161,14 +161,15 @@ impl<A: Actor> TestActor<A> {
     where
         A: Handler<M, Messages: Contains<M, I>>,
     {
-        let bench = &self.0.bench;
-        let actor = ActorRef::<A>::new(bench.node.node.clone(), bench.setup.root.name.to_string());
+        let harness = &self.0.harness;
+        let actor =
+            ActorRef::<A>::new(harness.node.node.clone(), harness.setup.root.name.to_string());
         self.wait_for(actor.ask(message))
     }
 
     /// Returns a reference to any actor of the trial, for [`TestActor::wait_for`].
     pub fn actor<B: Actor>(&self, id: impl fmt::Display) -> ActorRef<B> {
-        self.0.bench.node.node.actor(id)
+        self.0.harness.node.node.actor(id)
     }
 
     /// Runs all actors and tasks until a call has returned, such as `actor.ask(message).key(id)`.
@@ -187,7 +188,7 @@ impl<A: Actor> TestActor<A> {
     /// Returns the saved state, also after the actor has closed. A deleted actor has the default state.
     #[track_caller]
     pub fn state(&self) -> A::State {
-        if self.0.bench.is_deleted(&self.0.bench.setup.root.name) {
+        if self.0.harness.is_deleted(&self.0.harness.setup.root.name) {
             return A::State::default();
         }
         self.0.state::<Stored<A::State>>().state
@@ -197,7 +198,8 @@ impl<A: Actor> TestActor<A> {
     #[track_caller]
     pub fn events(&mut self) -> Vec<A::Event> {
         self.0.advance(Duration::from_millis(20));
-        let (node, name) = (self.0.bench.node.node.clone(), self.0.bench.setup.root.name.clone());
+        let (node, name) =
+            (self.0.harness.node.node.clone(), self.0.harness.setup.root.name.clone());
         let (events, _) = self.wait_for(detached::events(&node, &name));
         events
             .iter()

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, BenchTask};
+use super::harness::{Harness, HarnessTask};
 use crate::registry::TaskState;
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::{Name, RunId};
-use crate::rules::io::{CallError, Stop};
+use crate::rules::interface::{CallError, Stop};
 use crate::rules::undo::{self, UndoStage};
 use crate::task::Past;
 
-impl BenchTask {
+impl HarnessTask {
     fn undo_stage(&self) -> Option<UndoStage> {
         self.commits.last()?.checkpoint.0.undo_stage()
     }
@@ -25,7 +25,7 @@ impl BenchTask {
     }
 }
 
-impl Bench {
+impl Harness {
     /// Cancels a task and its attached descendants. A step of a flow with undos may continue for `grace`.
     pub(super) fn cancel_within(
         &mut self,
@@ -74,7 +74,7 @@ impl Bench {
 
     /// Cancels what is left of the trial's task after a failure, as an operator would.
     pub(super) fn give_up(&mut self) {
-        let is_open = |(name, task): &(&Name, &BenchTask)| {
+        let is_open = |(name, task): &(&Name, &HarnessTask)| {
             self.is_in_family(name) && (task.end.is_none() || task.owes_undos())
         };
         for name in Vec::from_iter(self.tasks.iter().filter(is_open).map(|it| it.0.clone())) {

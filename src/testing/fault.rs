@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, Build, Timed};
+use super::harness::{Build, Harness, Timed};
 use super::probe::Held;
 use crate::inspect::words::count;
 use crate::rules::ids::Name;
@@ -59,7 +59,7 @@ impl Fault {
     }
 }
 
-impl Bench {
+impl Harness {
     pub(super) fn strike(&mut self, fault: Fault, Held { task, place, release }: Held) {
         let text = match fault {
             Fault::Handover => "the node drains".to_owned(),

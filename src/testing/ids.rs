@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::played::Played;
 use super::probe::Log;
 use super::trial::Setup;
-use super::world::Deed;
+use super::trial_run::TrialRun;
+use super::world::RecordedEffect;
 use crate::flow::watch::Role;
 use crate::rules::ids::Name;
 
@@ -46,10 +46,10 @@ impl Ids {
 /// Pins the results that differ between two undisturbed runs. Returns a run with those
 /// results, unless that run still differs from the first: an id then has another source than a result.
 pub(super) fn pin(
-    (first, second): (&Played, &Played),
-    play: impl Fn(&Arc<Setup>) -> Option<Played>,
-) -> Option<Played> {
-    let (mut setup, wanted) = (Setup::clone(&first.bench.setup), results(first));
+    (first, second): (&TrialRun, &TrialRun),
+    play: impl Fn(&Arc<Setup>) -> Option<TrialRun>,
+) -> Option<TrialRun> {
+    let (mut setup, wanted) = (Setup::clone(&first.harness.setup), results(first));
     setup.ids.uses.extend(requests(first).difference(&requests(second)).cloned());
     let mut last = None;
     for round in 0.. {
@@ -69,12 +69,12 @@ pub(super) fn pin(
 }
 
 /// The results of a run's steps, in the order of their beginnings.
-fn results(run: &Played) -> Vec<(StepId, Bytes)> {
-    let log = run.bench.probe.lock();
+fn results(run: &TrialRun) -> Vec<(StepId, Bytes)> {
+    let log = run.harness.probe.lock();
     let steps = log.attempts.iter().filter(|it| !it.is_undo());
     steps.filter_map(|it| Some(((it.task.clone(), it.path.clone()), it.end.clone()?.0))).collect()
 }
 
-fn requests(run: &Played) -> BTreeSet<(Option<String>, String)> {
-    run.world.deeds.iter().map(Deed::request).collect()
+fn requests(run: &TrialRun) -> BTreeSet<(Option<String>, String)> {
+    run.world.deeds.iter().map(RecordedEffect::request).collect()
 }

@@ -66,13 +66,12 @@
 //! clock, and fails with `StartError::PausedClock`.
 
 mod actors;
-mod bench;
 mod cancel;
 mod effects;
 mod fault;
+mod harness;
 mod ids;
 mod inboxes;
-mod played;
 mod probe;
 mod retry;
 mod run;
@@ -82,6 +81,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod trial_run;
 mod undone;
 mod world;
 

@@ -1,12 +1,12 @@
 //! Retries a failed run of the bench, by the same plan as a node.
 
-use super::bench::{Bench, Commit};
+use super::harness::{Commit, Harness};
 use crate::node::{HandleError, RetryRequest};
 use crate::registry::TaskState;
 use crate::rules::ids::Name;
 use crate::task::Past;
 
-impl Bench {
+impl Harness {
     pub(super) fn retry(&mut self, name: &Name, from: Option<&str>) -> Result<(), HandleError> {
         let task = self.tasks.get(name).ok_or(HandleError::Unknown)?;
         let Some((TaskState::Failed, Err(error))) = &task.end else {

@@ -9,13 +9,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Runtime;
 
-use super::bench::{Bench, Build, runtime};
+use super::harness::{Build, Harness, runtime};
 use super::{Trial, required};
 use crate::codec;
 use crate::inspect::FlowStep;
+use crate::messaging::attachment::own_state;
 use crate::node::detached::Cluster;
 use crate::node::{Handle, HandleError};
-use crate::post::attachment::own_state;
 use crate::registry::TaskState;
 use crate::task::signals::Signal;
 use crate::task::{Job, Past};
@@ -28,7 +28,7 @@ const MAX_POINTS: usize = 1_000_000;
 /// The methods that run the task panic with its story if it does not get as far within the
 /// [time limit](Trial::time_limit), or if it has passed a million steps and awaits.
 pub struct TestRun<J> {
-    pub(super) bench: Bench,
+    pub(super) harness: Harness,
     runtime: Runtime,
     task: PhantomData<fn() -> J>,
 }
@@ -41,9 +41,9 @@ impl<J: Job> Trial<J> {
     pub fn start(&self) -> TestRun<J> {
         let runtime = runtime();
         let entered = runtime.enter();
-        let bench = Bench::new(Arc::new(self.setup.clone()), Build::Old, &[], MAX_POINTS);
+        let harness = Harness::new(Arc::new(self.setup.clone()), Build::Old, &[], MAX_POINTS);
         drop(entered);
-        TestRun { bench, runtime, task: PhantomData }
+        TestRun { harness, runtime, task: PhantomData }
     }
 }
 
@@ -52,11 +52,11 @@ impl<J: Job> TestRun<J> {
     /// after any wait before it. For a flow, prefer [`TestRun::run_to`].
     #[track_caller]
     pub fn step(&mut self) {
-        let seq = |bench: &Bench| {
-            bench.root().commits.last().map_or(0, |it| it.checkpoint.0.position.seq)
+        let seq = |harness: &Harness| {
+            harness.root().commits.last().map_or(0, |it| it.checkpoint.0.position.seq)
         };
-        let before = seq(&self.bench);
-        self.run_until(|bench| seq(bench) > before);
+        let before = seq(&self.harness);
+        self.run_until(|harness| seq(harness) > before);
     }
 
     /// Runs a flow until it is about to begin the step with this name, or has begun to wait there.
@@ -67,13 +67,13 @@ impl<J: Job> TestRun<J> {
     #[track_caller]
     pub fn run_to(&mut self, step: &str) {
         let is_meant = |name: &str| name == step || name.rsplit('/').next() == Some(step);
-        let is_there = |bench: &Bench| {
-            let trail = bench.root().commits.last().and_then(|it| it.checkpoint.0.trail.as_ref());
+        let is_there = |harness: &Harness| {
+            let trail = harness.root().commits.last().and_then(|it| it.checkpoint.0.trail.as_ref());
             trail.is_some_and(|trail| trail.0.iter().any(|it| is_meant(&it.name)))
         };
         self.run_until(is_there);
         assert!(
-            is_there(&self.bench),
+            is_there(&self.harness),
             "the run has ended before the step {step:?}\n\n{}",
             self.story()
         );
@@ -82,8 +82,8 @@ impl<J: Job> TestRun<J> {
     /// Runs all tasks for this much virtual time. Work that is due just at the end may not have run.
     #[track_caller]
     pub fn advance(&mut self, time: Duration) {
-        self.runtime.block_on(self.bench.run_until(time, |_| false));
-        if let Some(problem) = &self.bench.problem {
+        self.runtime.block_on(self.harness.run_until(time, |_| false));
+        if let Some(problem) = &self.harness.problem {
             panic!("{problem}\n\n{}", self.story());
         }
     }
@@ -95,7 +95,7 @@ impl<J: Job> TestRun<J> {
     #[track_caller]
     pub fn finish(&mut self) -> Result<J::Output, String> {
         self.run_until(|_| false);
-        let (_, output) = required(self.bench.root().end.clone().ok_or("the task has not ended"));
+        let (_, output) = required(self.harness.root().end.clone().ok_or("the task has not ended"));
         codec::decode(&output?).map_err(|error| error.to_string())
     }
 
@@ -106,14 +106,14 @@ impl<J: Job> TestRun<J> {
     #[track_caller]
     pub fn signal<V: Serialize>(&mut self, signal: Signal<V>, value: V) {
         let _entered = self.runtime.enter();
-        let name = self.bench.setup.root.name.clone();
-        required(self.bench.signal(&name, required(signal.encode(&value, None))));
+        let name = self.harness.setup.root.name.clone();
+        required(self.harness.signal(&name, required(signal.encode(&value, None))));
     }
 
     /// Lets the present step end, and moves the task to a new node.
     #[track_caller]
     pub fn hand_over(&mut self) {
-        self.move_all(self.bench.build);
+        self.move_all(self.harness.build);
     }
 
     /// Like [`TestRun::hand_over`], to a node of the [new build](Trial::then_deploy).
@@ -131,14 +131,14 @@ impl<J: Job> TestRun<J> {
     /// Drops the present step, and resumes the task from its last checkpoint on a new node.
     pub fn crash(&mut self) {
         let _entered = self.runtime.enter();
-        self.bench.crash(&self.bench.setup.root.name.clone(), 0);
+        self.harness.crash(&self.harness.setup.root.name.clone(), 0);
     }
 
     /// Continues a run that has failed, with its failed children, as
     /// [`Handle::retry`](crate::Handle::retry) does. A run whose retry a node would refuse fails again.
     pub fn retry(&mut self) {
-        let (entered, name) = (self.runtime.enter(), self.bench.setup.root.name.clone());
-        let is_refused = self.bench.retry(&name, None).is_err();
+        let (entered, name) = (self.runtime.enter(), self.harness.setup.root.name.clone());
+        let is_refused = self.harness.retry(&name, None).is_err();
         drop(entered);
         if is_refused {
             self.restart_if(TaskState::Failed, Past::after_retry());
@@ -150,8 +150,8 @@ impl<J: Job> TestRun<J> {
     /// # Errors
     /// The same as for `Handle::retry_from`.
     pub fn retry_from(&mut self, step: &str) -> Result<(), HandleError> {
-        let (_entered, name) = (self.runtime.enter(), self.bench.setup.root.name.clone());
-        self.bench.retry(&name, Some(step))
+        let (_entered, name) = (self.runtime.enter(), self.harness.setup.root.name.clone());
+        self.harness.retry(&name, Some(step))
     }
 
     /// Cancels the task and its children, as [`Handle::cancel`](crate::Handle::cancel) does. A flow's
@@ -162,7 +162,7 @@ impl<J: Job> TestRun<J> {
     #[track_caller]
     pub fn cancel(&mut self) {
         let _entered = self.runtime.enter();
-        required(self.bench.cancel(&self.bench.setup.root.name.clone()));
+        required(self.harness.cancel(&self.harness.setup.root.name.clone()));
     }
 
     /// Continues a task that is parked, as [`Handle::resume`](crate::Handle::resume) does.
@@ -181,34 +181,34 @@ impl<J: Job> TestRun<J> {
 
     /// Returns the encoded state of the last checkpoint, for example to check its size.
     pub fn checkpoint(&self) -> Option<&[u8]> {
-        let (_, whole) = &self.bench.root().commits.last()?.checkpoint;
+        let (_, whole) = &self.harness.root().commits.last()?.checkpoint;
         whole.get(..own_state(whole).len())
     }
 
     /// Returns a flow's last steps, as of its last checkpoint.
     pub fn steps(&self) -> Vec<FlowStep> {
-        let last = self.bench.root().commits.last();
+        let last = self.harness.root().commits.last();
         FlowStep::list(last.and_then(|it| it.checkpoint.0.trail.as_deref()))
     }
 
     /// Returns the effects of `append` and `keyed` that have happened, in order.
     pub fn effects(&self) -> Vec<String> {
-        self.bench.probe.lock().world.effects.clone()
+        self.harness.probe.lock().world.effects.clone()
     }
 
     /// Returns the value that `put` has written last.
     pub fn value(&self, key: &str) -> Option<String> {
-        self.bench.probe.lock().world.values.get(key).cloned()
+        self.harness.probe.lock().world.values.get(key).cloned()
     }
 
     /// Returns the virtual time since the start. The wall clock starts on 1 January 2030.
     pub fn elapsed(&self) -> Duration {
         let _entered = self.runtime.enter();
-        self.bench.probe.lock().began.elapsed()
+        self.harness.probe.lock().began.elapsed()
     }
 
     pub(super) fn handle(&self) -> Handle<J> {
-        self.bench.node.node.get(self.bench.setup.root.name.as_str())
+        self.harness.node.node.get(self.harness.setup.root.name.as_str())
     }
 
     /// Runs all tasks until a call has returned.
@@ -218,50 +218,53 @@ impl<J: Job> TestRun<J> {
             tokio::select! {
                 biased;
                 result = call.into_future() => Some(result),
-                _ = self.bench.run_until(Duration::MAX, |_| false) => None,
+                _ = self.harness.run_until(Duration::MAX, |_| false) => None,
             }
         });
-        required(result.ok_or_else(|| self.bench.problem.clone().unwrap_or_default()))
+        required(result.ok_or_else(|| self.harness.problem.clone().unwrap_or_default()))
     }
 
     #[track_caller]
     fn move_all(&mut self, build: Build) {
-        let before = self.bench.root().epoch;
+        let before = self.harness.root().epoch;
         let entered = self.runtime.enter();
-        self.bench.deploy(build);
+        self.harness.deploy(build);
         drop(entered);
         self.restart_if(TaskState::Parked, Past::default());
-        self.run_until(|bench| bench.root().epoch > before);
+        self.run_until(|harness| harness.root().epoch > before);
     }
 
     fn restart_if(&mut self, state: TaskState, past: Past) {
-        if self.bench.root().end.as_ref().is_some_and(|end| end.0 == state) {
+        if self.harness.root().end.as_ref().is_some_and(|end| end.0 == state) {
             let _entered = self.runtime.enter();
-            self.bench.start_copy(&self.bench.setup.root.name.clone(), past);
+            self.harness.start_copy(&self.harness.setup.root.name.clone(), past);
         }
     }
 
     /// Runs until a condition holds, or the task has ended.
     #[track_caller]
-    fn run_until(&mut self, holds: impl Fn(&Bench) -> bool) {
-        let limit = self.bench.setup.time_limit;
+    fn run_until(&mut self, holds: impl Fn(&Harness) -> bool) {
+        let limit = self.harness.setup.time_limit;
         if !self
             .runtime
-            .block_on(self.bench.run_until(limit, |it| it.root().end.is_some() || holds(it)))
+            .block_on(self.harness.run_until(limit, |it| it.root().end.is_some() || holds(it)))
         {
             let _entered = self.runtime.enter();
-            let problem = self.bench.problem.clone().unwrap_or_else(|| self.bench.why_unfinished());
+            let problem =
+                self.harness.problem.clone().unwrap_or_else(|| self.harness.why_unfinished());
             panic!("{problem}\n\n{}", self.story());
         }
     }
 
     fn story(&self) -> String {
-        self.bench.probe.lock().story()
+        self.harness.probe.lock().story()
     }
 }
 
 impl<J> fmt::Debug for TestRun<J> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TestRun").field("name", &self.bench.setup.root.name).finish_non_exhaustive()
+        f.debug_struct("TestRun")
+            .field("name", &self.harness.setup.root.name)
+            .finish_non_exhaustive()
     }
 }

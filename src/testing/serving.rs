@@ -9,13 +9,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
 
-use super::bench::Bench;
+use super::harness::Harness;
 use super::{TestRun, Trial, required};
 use crate::actor::CLOSED;
 use crate::codec;
 use crate::inspect::data::to_json;
+use crate::messaging::{EventPosition, MAX_BODY, Message};
 use crate::node::{MailError, Subscribing, Subscription, Update, detached};
-use crate::post::{EventPosition, MAX_BODY, Message};
 use crate::task::Job;
 
 /// A subscription finds a task's new copy within this time.
@@ -105,7 +105,7 @@ impl<J: Job> TestRun<J> {
     }
 }
 
-impl Bench {
+impl Harness {
     /// Starts the caller of [`Trial::ask_after`].
     pub(super) fn start_caller(&self, answers: tokio::sync::mpsc::UnboundedSender<String>) {
         let (node, setup, began) = (self.node.node.clone(), self.setup.clone(), Instant::now());

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bench::Build;
-use super::played::Played;
+use super::harness::Build;
 use super::trial::Setup;
+use super::trial_run::TrialRun;
 use super::undone::TriedUndos;
 use super::{Fault, Trial, ids, required};
 use crate::task::Job;
@@ -128,7 +128,7 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     pub fn check(&self) -> Result<Report<J::Output>, Failure> {
         let mut expected = vec![self.undisturbed(&Arc::new(self.setup.clone()), Build::Old)?];
         if self.setup.has_new_build() {
-            expected.push(self.undisturbed(&Arc::clone(&expected[0].bench.setup), Build::New)?);
+            expected.push(self.undisturbed(&Arc::clone(&expected[0].harness.setup), Build::New)?);
         }
         let (mut time, mut points) = (Duration::from_secs(24 * 3600), 10_000);
         for run in &expected {
@@ -137,8 +137,8 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
         let play = |faults: &[(usize, Fault)]| {
             let fault = faults[0].1;
             let expected = if fault.is_deploy() { &expected } else { &expected[..1] };
-            let setup = &expected[expected.len() - 1].bench.setup;
-            let played = Played::new(setup, Build::Old, faults, (time, points))?;
+            let setup = &expected[expected.len() - 1].harness.setup;
+            let played = TrialRun::new(setup, Build::Old, faults, (time, points))?;
             played.fails_with(match fault.causes_undo() {
                 true => self.flaw_of_undo(&played, fault, expected),
                 false => self.difference(&played, expected),
@@ -164,8 +164,9 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     }
 
     /// Returns a run whose setup has what the disturbed runs need to know about the task.
-    fn undisturbed(&self, setup: &Arc<Setup>, build: Build) -> Result<Played, Failure> {
-        let play = |setup: &_| Played::new(setup, build, &[], (self.setup.time_limit, MAX_POINTS));
+    fn undisturbed(&self, setup: &Arc<Setup>, build: Build) -> Result<TrialRun, Failure> {
+        let play =
+            |setup: &_| TrialRun::new(setup, build, &[], (self.setup.time_limit, MAX_POINTS));
         let first = play(setup)?;
         if build == Build::Old && !setup.has_undos && first.has_undos() {
             let mut setup = Setup::clone(setup);
@@ -180,10 +181,11 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
         })?;
         let has_panicked =
             |it: &&String| it.starts_with("error: ") && it.contains("the handler panicked");
-        let panic = first.bench.answers.iter().find(has_panicked).filter(|_| self.judge.is_none());
+        let panic =
+            first.harness.answers.iter().find(has_panicked).filter(|_| self.judge.is_none());
         first.fails_with(panic.map(|error| format!("a call returns {error}")))?;
         // A new build may have another type of output.
-        if build == Build::Old && first.output.is_ok() && first.bench.root().end.is_some() {
+        if build == Build::Old && first.output.is_ok() && first.harness.root().end.is_some() {
             let why = first.outcome::<J::Output>().output.err();
             first.fails_with(why.map(|why| format!("no caller can read the output: {why}")))?;
         }
@@ -192,11 +194,16 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
         let lead = if self.judge.is_some() { "" } else { "two runs differ: " };
         let difference = self.difference(&second, std::slice::from_ref(&first));
         second.fails_with(difference.map(|it| format!("{lead}{it}")))?;
-        Ok(if Arc::ptr_eq(&second.bench.setup, setup) { first } else { second })
+        Ok(if Arc::ptr_eq(&second.harness.setup, setup) { first } else { second })
     }
 
     /// Judges a run after a cancel or a failed step.
-    fn flaw_of_undo(&self, played: &Played, fault: Fault, expected: &[Played]) -> Option<String> {
+    fn flaw_of_undo(
+        &self,
+        played: &TrialRun,
+        fault: Fault,
+        expected: &[TrialRun],
+    ) -> Option<String> {
         match (&played.output, fault, &self.judge) {
             // The flow has handled the error, and only its author knows what is right.
             (Ok(_), Fault::FailedStep, None) if !played.has_undone() => None,
@@ -211,17 +218,17 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
         !self.skipped.iter().any(|is_skipped| is_skipped(fault))
     }
 
-    fn most_runs(&self, undisturbed: &Played) -> usize {
+    fn most_runs(&self, undisturbed: &TrialRun) -> usize {
         self.max_runs.unwrap_or((BUDGET.0 / undisturbed.points().max(1)).max(BUDGET.1))
     }
 
-    fn difference(&self, played: &Played, expected: &[Played]) -> Option<String> {
-        let output = |run: &Played| run.outcome::<J::Output>().output;
+    fn difference(&self, played: &TrialRun, expected: &[TrialRun]) -> Option<String> {
+        let output = |run: &TrialRun| run.outcome::<J::Output>().output;
         if let Some(is_correct) = &self.judge {
             let outcome = played.outcome();
             return (!is_correct(&outcome)).then(|| format!("your check rejects {outcome:?}"));
         }
-        let is_same = |run: &Played| {
+        let is_same = |run: &TrialRun| {
             run.output == played.output || output(run).is_ok_and(|it| Ok(it) == output(played))
         };
         match &played.output {
@@ -241,7 +248,7 @@ impl<J: Job<Output: PartialEq + Debug>> Trial<J> {
     }
 
     /// Returns the cases to try, the earliest first, and the number of all cases.
-    fn choose_cases(&self, run: &Played) -> (Vec<(usize, Fault)>, usize) {
+    fn choose_cases(&self, run: &TrialRun) -> (Vec<(usize, Fault)>, usize) {
         let is_tried = |fault: &Fault| self.is_tried(*fault);
         // Crashes are counted and not listed, because their number can be quadratic.
         let at = |point| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::bench::{Build, run_id};
+use super::harness::{Build, run_id};
 use super::ids::Ids;
 use super::{Effects, Fault, Outcome, required};
 use crate::rules::claim::Spec;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Fault;
-use super::played::Played;
 use super::steps::Attempt;
-use super::world::Deed;
+use super::trial_run::TrialRun;
+use super::world::RecordedEffect;
 use crate::flow::watch::Role;
 use crate::rules::ids::Name;
 use crate::rules::undo::UndoStage;
@@ -19,9 +19,9 @@ pub(super) struct TriedUndos(BTreeSet<(Name, String, Role, bool)>);
 
 impl TriedUndos {
     /// Returns the cases within those undos of a run that are new.
-    pub(super) fn new_cases(&mut self, run: &Played, after: usize) -> Vec<(usize, Fault)> {
+    pub(super) fn new_cases(&mut self, run: &TrialRun, after: usize) -> Vec<(usize, Fault)> {
         let points: Vec<usize> = {
-            let log = run.bench.probe.lock();
+            let log = run.harness.probe.lock();
             let mut is_new = |undo: &Attempt| {
                 let of_step =
                     |at: usize| !log.attempts[at].is_undo() && log.attempts[at].has_step_of(undo);
@@ -43,20 +43,20 @@ impl TriedUndos {
     }
 }
 
-impl Played {
+impl TrialRun {
     /// Whether the trial's task has turned to its undos.
     pub(super) fn has_undone(&self) -> bool {
-        let stage = self.bench.root().commits.last().and_then(|it| it.checkpoint.0.undo_stage());
+        let stage = self.harness.root().commits.last().and_then(|it| it.checkpoint.0.undo_stage());
         stage.is_some_and(|it| it != UndoStage::Pending)
     }
 
     /// Describes the effects that are not undone, and what to do about the first.
     pub(super) fn left_behind(&self) -> Option<String> {
-        let log = self.bench.probe.lock();
-        let attempt = |deed: &Deed| deed.source.attempt.map(|at| &log.attempts[at]);
+        let log = self.harness.probe.lock();
+        let attempt = |deed: &RecordedEffect| deed.source.attempt.map(|at| &log.attempts[at]);
         let mut left = self.world.deeds.iter().filter(|deed| {
             deed.needs_undo()
-                && self.bench.is_in_family(&deed.source.task)
+                && self.harness.is_in_family(&deed.source.task)
                 && !attempt(deed).is_some_and(Attempt::is_undo)
         });
         let first = left.next()?;
@@ -64,7 +64,7 @@ impl Played {
         let undo = step.and_then(|step| {
             log.attempts.iter().rfind(|it| it.is_undo() && it.has_step_of(step)).map(|it| it.role)
         });
-        let is_child = *task != self.bench.setup.root.name;
+        let is_child = *task != self.harness.setup.root.name;
         let advice = match undo {
             Some(Role::Undo { has_result: false }) => {
                 "The step's undo got `None`, and did not take the effect back. A step without a \
@@ -75,7 +75,7 @@ impl Played {
                 "The step's undo did not take the effect back. The fake of an undo must name the \
                  effect in `Effects::undoing`, and the key of the step is `s.step_key()`"
             }
-            None if is_child && self.bench.has_finished(task) => {
+            None if is_child && self.harness.has_finished(task) => {
                 "The child has finished, so its own undos do not run. Undo its work in its parent, \
                  with `.undo` or `.undo_each`"
             }
@@ -112,7 +112,7 @@ impl Played {
 
     /// Finds an effect that two attempts of one undo have had.
     pub(super) fn repeated_by_undo(&self) -> Option<String> {
-        let (log, mut first) = (self.bench.probe.lock(), BTreeMap::new());
+        let (log, mut first) = (self.harness.probe.lock(), BTreeMap::new());
         self.world.deeds.iter().filter(|deed| !deed.is_put).find_map(|deed| {
             let at = deed.source.attempt.filter(|at| log.attempts[*at].is_undo())?;
             let undo = &log.attempts[at];

@@ -9,9 +9,9 @@ use crate::rules::lease::Fence;
 pub(super) struct World {
     pub(super) effects: Vec<String>,
     pub(super) values: BTreeMap<String, String>,
-    pub(super) deeds: Vec<Deed>,
+    pub(super) deeds: Vec<RecordedEffect>,
     /// The undos that found nothing to undo.
-    pub(super) misses: Vec<Deed>,
+    pub(super) misses: Vec<RecordedEffect>,
     /// The first key that came with two different effects, or the first effect that was undone twice.
     pub(super) conflict: Option<String>,
     pub(super) fences: BTreeMap<String, Fence>,
@@ -37,7 +37,7 @@ pub(super) struct Source {
 
 /// An effect, or a write of a value.
 #[derive(Clone)]
-pub(super) struct Deed {
+pub(super) struct RecordedEffect {
     pub(super) text: String,
     pub(super) source: Source,
     pub(super) is_put: bool,
@@ -45,7 +45,7 @@ pub(super) struct Deed {
     key: Option<String>,
 }
 
-impl Deed {
+impl RecordedEffect {
     fn new(key: Option<String>, text: String, source: Source) -> Self {
         Self { text, source, is_put: false, is_undone: false, key }
     }
@@ -65,13 +65,13 @@ impl Deed {
 /// Each method returns a remark for the story.
 impl World {
     pub(super) fn append(&mut self, what: String, source: Source) -> &'static str {
-        self.act(Deed::new(None, what, source))
+        self.act(RecordedEffect::new(None, what, source))
     }
 
     pub(super) fn keyed(&mut self, key: String, what: String, source: Source) -> &'static str {
         let Some(first) = self.keys.get(&key) else {
             self.keys.insert(key.clone(), what.clone());
-            return self.act(Deed::new(Some(key), what, source));
+            return self.act(RecordedEffect::new(Some(key), what, source));
         };
         if *first != what {
             self.conflict.get_or_insert(format!("one key was used for {first:?} and for {what:?}"));
@@ -81,13 +81,13 @@ impl World {
 
     pub(super) fn put(&mut self, key: String, value: String, source: Source) -> &'static str {
         source.marks.undoes.iter().for_each(|of| _ = self.take_back(of));
-        let deed = Deed::new(Some(key.clone()), format!("put {key} = {value}"), source);
-        self.deeds.push(Deed { is_put: true, ..deed });
+        let deed = RecordedEffect::new(Some(key.clone()), format!("put {key} = {value}"), source);
+        self.deeds.push(RecordedEffect { is_put: true, ..deed });
         self.values.insert(key, value);
         ""
     }
 
-    fn act(&mut self, deed: Deed) -> &'static str {
+    fn act(&mut self, deed: RecordedEffect) -> &'static str {
         let mut is_miss = !deed.source.marks.undoes.is_empty();
         for of in &deed.source.marks.undoes {
             let Some(result) = self.take_back(of) else { continue };
@@ -111,7 +111,7 @@ impl World {
     /// Undoes the last effect with this key or text, or all writes of this key. Returns `None` if
     /// there is none, and the text of one that is undone already.
     fn take_back(&mut self, of: &str) -> Option<Result<(), String>> {
-        let is_meant = |it: &&mut Deed| {
+        let is_meant = |it: &&mut RecordedEffect| {
             it.source.marks.undoes.is_empty() && (it.key.as_deref() == Some(of) || it.text == of)
         };
         let mut found = None;

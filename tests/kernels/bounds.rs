@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 
 use crate::scenario::{Cut, Fault, Kind, STEP, Scenario};
 use crate::support::timing::timing;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use async_trait::async_trait;
-use handover::{Datagrams, Listener, Network, Stream, SystemNetwork};
+use handover::net::{Datagrams, Listener, Network, Stream, SystemNetwork};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Odd while the node is cut off; streams of another number are dead for good.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use handover::{Executor, Node, NodeState, Seeds, TaskState, Timing};
+use handover::nodes::{Executor, NodeState};
+use handover::tasks::TaskState;
+use handover::{Node, Seeds, Timing};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -92,7 +94,7 @@ impl Host {
             Self { id: id.to_owned(), node, cut, metrics, end: Some(end), thread: Some(thread) };
         until("it is linked", || {
             let knows = |from: &Self, to: &Self| {
-                let linked = |peer: &handover::PeerStatus| {
+                let linked = |peer: &handover::nodes::PeerStatus| {
                     peer.session == *to.node.session()
                         && peer.state == NodeState::Up
                         && peer.linked

@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 
 use futures_core::stream::BoxStream;
 use futures_util::{StreamExt, stream};
+use handover::events::{NodeEvent, TaskEvent};
+use handover::nodes::Trigger;
 use handover::signal::Signal;
-use handover::{NodeEvent, TaskEvent, TaskState, Trigger};
+use handover::tasks::TaskState;
 use tokio::time::{sleep, timeout};
 
 use self::host::{Host, Hosts, SOON, Setup, close_to, until};

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use handover::{Branch, Cx, Reconciled, Result, Step, Task};
+use handover::tasks::{Branch, Reconciled};
+use handover::{Cx, Result, Step, Task};
 
 use super::host::Host;
 

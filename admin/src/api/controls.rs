@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use handover::controls::{Controls, Target};
-use handover::{Kind, Name};
+use handover::tasks::{Kind, Name};
 use serde::Deserialize;
 
 use super::{Answer, Asked, Params};

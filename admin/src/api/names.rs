@@ -2,8 +2,8 @@
 
 use axum::Json;
 use axum::extract::State;
-use handover::Name;
 use handover::inspect::{NameKind, NamePage, NameQuery};
+use handover::tasks::Name;
 use serde::Deserialize;
 
 use super::{Answer, Asked, Params, limit};

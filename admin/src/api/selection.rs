@@ -6,7 +6,8 @@ use axum::http::request::Parts;
 use handover::inspect::{
     BulkCommand, BulkCursor, BulkPreview, BulkProgress, Rest, Sort, TaskPage, TaskQuery,
 };
-use handover::{Kind, Name, NodeId, TaskState};
+use handover::nodes::NodeId;
+use handover::tasks::{Kind, Name, TaskState};
 use serde::Deserialize;
 
 use super::{Answer, Asked, Params, limit, not_found};

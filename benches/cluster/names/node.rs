@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::quality::RandomState;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use handover::{Consent, Names, Process, Registration};
+use handover::names::{Consent, Names, Process, Registration};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -7,7 +7,8 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::post;
 use handover::inspect::KindCounts;
-use handover::{Enqueue, Error, Kind, Node, Result, Task};
+use handover::tasks::Kind;
+use handover::{Enqueue, Error, Node, Result, Task};
 use serde::Deserialize;
 use tokio::time::sleep;
 

@@ -3,7 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use handover::{Names, Node, Result, Seeds, Timing, signal};
+use handover::names::Names;
+use handover::{Node, Result, Seeds, Timing, signal};
 use handover_admin::Admin;
 use handover_postgres::Postgres;
 use handover_schedule::{Missed, Schedules, Times};

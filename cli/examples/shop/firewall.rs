@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use handover::{Datagrams, Listener, Network, Stream, SystemNetwork};
+use handover::net::{Datagrams, Listener, Network, Stream, SystemNetwork};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 

@@ -1,7 +1,8 @@
 //! The flags that select tasks, for listings and for commands.
 
 use clap::builder::NonEmptyStringValueParser;
-use handover::{Kind, Name, NodeId};
+use handover::nodes::NodeId;
+use handover::tasks::{Kind, Name};
 
 use super::{kind, name, node, time};
 use crate::failure::Failure;

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand, ValueHint};
+use handover::Mode;
 use handover::controls::Rate;
 use handover::errors::InvalidRate;
-use handover::{Kind, Mode, Name, NodeId, OnLostState};
+use handover::nodes::NodeId;
+use handover::tasks::{Kind, Name, OnLostState};
 
 use self::filter::BY_FILTER;
 pub(crate) use self::filter::{Filter, Selection};
@@ -655,11 +657,11 @@ fn choices() -> impl TypedValueParser<Value = OnLostState> {
     })
 }
 
-fn name(text: &str) -> Result<Name, handover::InvalidName> {
+fn name(text: &str) -> Result<Name, handover::errors::InvalidName> {
     Name::new(text)
 }
 
-fn kind(text: &str) -> Result<Kind, handover::InvalidName> {
+fn kind(text: &str) -> Result<Kind, handover::errors::InvalidName> {
     Kind::new(text)
 }
 
@@ -668,7 +670,7 @@ fn rate(text: &str) -> Result<NewRate, InvalidRate> {
     (!is_off).then(|| text.parse()).transpose().map(NewRate)
 }
 
-fn node(text: &str) -> Result<NodeId, handover::InvalidName> {
+fn node(text: &str) -> Result<NodeId, handover::errors::InvalidName> {
     NodeId::new(text)
 }
 

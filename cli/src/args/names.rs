@@ -1,6 +1,6 @@
 //! The options of `handover names`.
 
-use handover::Name;
+use handover::tasks::Name;
 
 use super::{Watch, count, name};
 

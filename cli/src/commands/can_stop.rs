@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use handover::NodeId;
 use handover::inspect::{StopCheck, Verdict};
+use handover::nodes::NodeId;
 
 use crate::args::CanStop;
 use crate::failure::{Code, Failure, Outcome};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use handover::Name;
 use handover::controls::{Controls, Pause, Rate};
 use handover::inspect::{Overview, TaskPage, ThrottleInfo};
+use handover::tasks::Name;
 use serde_json::json;
 
 use super::kinds;

@@ -6,7 +6,8 @@ use handover::inspect::{
     DrainProgress, Happened, Happening, History, NodeInfo, Obstacle, Overview, TaskInfo, TaskQuery,
     Unanswered, Verdict,
 };
-use handover::{Name, NodeId, TaskState};
+use handover::nodes::NodeId;
+use handover::tasks::{Name, TaskState};
 use serde::de::IgnoredAny;
 use serde_json::json;
 

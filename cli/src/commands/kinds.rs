@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use handover::Kind;
 use handover::controls::Pause;
 use handover::inspect::{KindCounts, Overview, Trends};
 use handover::store::Stats;
+use handover::tasks::Kind;
 use serde::Serialize;
 
 use super::watch;

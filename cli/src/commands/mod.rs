@@ -20,8 +20,8 @@ mod timeline;
 mod watch;
 
 use clap::CommandFactory;
-use handover::NodeId;
 use handover::inspect::{BulkCommand, Overview};
+use handover::nodes::NodeId;
 use serde_json::json;
 
 use self::controls::Group;

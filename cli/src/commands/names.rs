@@ -1,7 +1,7 @@
 //! Names, locks and groups: their table, and `why` for one of them.
 
-use handover::Name;
 use handover::inspect::{NameInfo, NameKind, NamePage, NameQuery, NameUse};
+use handover::tasks::Name;
 use serde_json::json;
 
 use super::watch;

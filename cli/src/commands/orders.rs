@@ -1,7 +1,8 @@
 //! Orders to tasks, and the cordon.
 
 use handover::inspect::TaskInfo;
-use handover::{Name, NodeId, TaskState};
+use handover::nodes::NodeId;
+use handover::tasks::{Name, TaskState};
 use serde::de::IgnoredAny;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! The list of schedules, and the commands to one of them.
 
 use handover::inspect::{ScheduleInfo, TaskInfo};
-use handover::{Name, TaskState};
+use handover::tasks::{Name, TaskState};
 use serde::Deserialize;
 use serde_json::json;
 

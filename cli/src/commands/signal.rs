@@ -1,6 +1,6 @@
 //! Sends a durable signal.
 
-use handover::Name;
+use handover::tasks::Name;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 

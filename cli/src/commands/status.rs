@@ -1,7 +1,7 @@
 //! The first screen. It is read from the top, and stops being interesting as early as possible.
 
-use handover::NodeState;
 use handover::inspect::{NodeInfo, Overview, Trouble};
+use handover::nodes::NodeState;
 
 use super::{can_stop, controls, watch};
 use crate::args::Watch;

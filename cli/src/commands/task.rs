@@ -1,9 +1,9 @@
 //! One task: `why` and `show`.
 
-use handover::Name;
 use handover::inspect::{
     Activity, FlowStep, History, Rest, TaskData, TaskInfo, TaskPage, TaskQuery,
 };
+use handover::tasks::Name;
 use serde_json::json;
 
 use super::{history, names, timeline};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use handover::TaskState;
 use handover::inspect::{TaskInfo, TaskPage, TaskQuery};
+use handover::tasks::TaskState;
 use serde_json::json;
 
 use super::task::state_word;

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use handover::{Node, NodeBuilder, Nodes, TaskState};
+use handover::placement::Nodes;
+use handover::tasks::TaskState;
+use handover::{Node, NodeBuilder};
 use handover_admin::Admin;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;

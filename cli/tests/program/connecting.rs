@@ -308,6 +308,7 @@ async fn an_older_node_is_named_as_such_and_a_newer_one_is_asked() {
         "pause-kind a",
         "cancel --all --yes",
         "tasks --state held",
+        "tasks --state waiting",
         "tasks --sort time",
     ] {
         handover(&Vec::from_iter(line.split(' ')))
@@ -316,7 +317,6 @@ async fn an_older_node_is_named_as_such_and_a_newer_one_is_asked() {
             .await
             .warns("older release");
     }
-    handover(&["tasks", "--state", "waiting"]).at(&old.url).exits(0).await;
     let new = Fake::willing().await;
     handover(&["pause-key", "k"]).at(&format!("{},{}", old.url, new.url)).exits(0).await;
     assert_eq!(new.count("POST /api/controls/pause?key=k"), 1);

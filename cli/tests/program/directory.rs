@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use handover::TaskState;
 use handover::inspect::{AtStart, read_directory};
+use handover::tasks::TaskState;
 use tempfile::{TempDir, tempdir};
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -1,6 +1,6 @@
 //! `names`, and `why` for a name.
 
-use handover::Consent;
+use handover::names::Consent;
 
 use super::cluster::Cluster;
 

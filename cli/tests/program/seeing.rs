@@ -1,6 +1,6 @@
 //! The commands that read.
 
-use handover::TaskState;
+use handover::tasks::TaskState;
 use serde_json::Value;
 
 use super::cluster::{CHANGE, Cluster, READ};

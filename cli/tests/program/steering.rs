@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use handover::{Cx, Enqueue, NodeState, Step, Task, TaskState};
+use handover::nodes::NodeState;
+use handover::tasks::TaskState;
+use handover::{Cx, Enqueue, Step, Task};
 
 use super::cluster::Cluster;
 use super::running::{Ran, until};

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use handover::{Cx, Error, Node, NodeBuilder, Result, Retry, Step, Task, TaskState, Timing};
+use handover::tasks::TaskState;
+use handover::{Cx, Error, Node, NodeBuilder, Result, Retry, Step, Task, Timing};
 use serde::{Deserialize, Serialize};
 
 use super::running::until;

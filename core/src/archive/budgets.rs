@@ -193,6 +193,6 @@ impl Tombstone {
 
     pub(super) fn has_large_output(&self) -> bool {
         let output = self.body.as_ref().and_then(|body| body.output.as_ref());
-        !self.in_ledger && output.is_some_and(|it| it.len() > MAX_SMALL_OUTPUT)
+        !self.in_store && output.is_some_and(|it| it.len() > MAX_SMALL_OUTPUT)
     }
 }

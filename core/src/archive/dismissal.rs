@@ -53,7 +53,7 @@ impl Failure<'_> {
             age: Duration::ZERO,
             retention,
             checkpointed: false,
-            in_ledger: false,
+            in_store: false,
             was_quiet: false,
             is_closed_actor: false,
             is_resolved: false,

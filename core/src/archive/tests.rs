@@ -26,7 +26,7 @@ fn tombstone(index: usize) -> Tombstone {
         retention: RETENTION,
         checkpointed: false,
         pinned: false,
-        in_ledger: false,
+        in_store: false,
         was_quiet: false,
         is_closed_actor: false,
         is_resolved: false,
@@ -212,7 +212,7 @@ fn flow_records_evict_each_other_and_never_a_tombstone() {
 
 #[test]
 fn quiet_run_does_not_hide_the_next_run_of_a_node_that_lacked_its_tombstone() {
-    let first = Tombstone { in_ledger: true, was_quiet: true, ..tombstone(1) };
+    let first = Tombstone { in_store: true, was_quiet: true, ..tombstone(1) };
     let second = Tombstone { run: tombstone(2).run, ..first.clone() };
     assert!(!first.covers_claim(&second.claim()) && !first.includes_run(second.run));
     for order in [[&first, &second], [&second, &first]] {

@@ -49,7 +49,7 @@ pub struct Tombstone {
     pub pinned: bool,
     /// The store has the authoritative record of the run, and this tombstone is only a cache.
     #[serde(rename = "l", default, skip_serializing_if = "Not::not")]
-    pub in_ledger: bool,
+    pub in_store: bool,
     /// The run was never in gossip (Rule 30).
     #[serde(rename = "q", default, skip_serializing_if = "Not::not")]
     pub was_quiet: bool,
@@ -110,7 +110,7 @@ pub struct Body {
 
 impl Tombstone {
     pub fn has_valid_phase(&self) -> bool {
-        self.phase.is_terminal() || (self.in_ledger && self.phase == Phase::Released)
+        self.phase.is_terminal() || (self.in_store && self.phase == Phase::Released)
     }
 
     pub const fn is_expired(&self) -> bool {
@@ -119,7 +119,7 @@ impl Tombstone {
 
     /// Whether this is the only record of a failure that needs an operator.
     pub(crate) fn is_open_failure(&self) -> bool {
-        self.phase == Phase::Failed && !(self.is_expired() || self.is_resolved || self.in_ledger)
+        self.phase == Phase::Failed && !(self.is_expired() || self.is_resolved || self.in_store)
     }
 
     /// Whether the run is a pinned child, and old enough to check that its parent still lives.
@@ -186,8 +186,8 @@ impl Tombstone {
         if claim.phase == Phase::Superseded {
             return claim.run.number <= self.run.number;
         }
-        if self.in_ledger || self.phase == Phase::Failed && !claim.phase.is_terminal() {
-            let is_earlier = !self.in_ledger && claim.run < self.run;
+        if self.in_store || self.phase == Phase::Failed && !claim.phase.is_terminal() {
+            let is_earlier = !self.in_store && claim.run < self.run;
             return is_earlier || claim.run <= self.run && claim.epoch <= self.epoch;
         }
         let end = self.claim();
@@ -212,7 +212,7 @@ impl Tombstone {
         }
         if key(self) != key(old) {
             // For runs in a store, compare epochs: run numbers start again on a node that has no tombstone.
-            return if self.in_ledger {
+            return if self.in_store {
                 self.epoch >= old.epoch
             } else {
                 self.claim().outranks(&old.claim())

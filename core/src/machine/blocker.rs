@@ -8,7 +8,7 @@ use super::task::Task;
 use super::{Env, Machine, ParkedFor};
 use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::message::Refusal;
 use crate::mode::Mode;
 use crate::nodes::Nodes;

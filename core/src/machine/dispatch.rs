@@ -5,7 +5,7 @@ use super::local::Caller;
 use super::{Env, Machine};
 use crate::claim::RunCommand;
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Gone, Notice};
+use crate::interface::{Action, Event, Gone, Notice};
 use crate::message::Message;
 use crate::record::CheckState;
 

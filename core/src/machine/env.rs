@@ -16,7 +16,7 @@ use super::{
     run::versions, scheduler, takeover, takeover::evidence,
 };
 use crate::ids::{RunId, SessionId};
-use crate::io::{Action, CallError, Now};
+use crate::interface::{Action, CallError, Now};
 use crate::limits;
 use crate::members::Members;
 use crate::message::Question;

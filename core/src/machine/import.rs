@@ -15,7 +15,7 @@ use crate::branch::Header;
 use crate::claim::{Claim, DesiredState, Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, NodeId};
 use crate::import::ImportStage;
-use crate::io::{Action, Stop};
+use crate::interface::{Action, Stop};
 use crate::members::Peer;
 use crate::mode::Mode;
 use crate::record::NodeState;
@@ -221,9 +221,9 @@ impl Task {
             self.rare.retiring = None;
             self.publish(env);
         }
-        let archived = env.tombstone(&self.name).filter(|it| !it.in_ledger && is_same(it.claim()));
+        let archived = env.tombstone(&self.name).filter(|it| !it.in_store && is_same(it.claim()));
         if let Some(mut tombstone) = archived {
-            (tombstone.in_ledger, tombstone.pinned) = (true, false);
+            (tombstone.in_store, tombstone.pinned) = (true, false);
             if let Some(body) = &mut tombstone.body {
                 (body.output, body.record, body.args) = (None, None, Bytes::new());
             }
@@ -322,7 +322,7 @@ impl Machine {
 
     pub fn archived_to_import(&self, name: &Name) -> Option<ImportedRun> {
         let is_due =
-            |it: &Tombstone| !it.in_ledger && !it.is_expired() && self.env.imports_kind(&it.kind);
+            |it: &Tombstone| !it.in_store && !it.is_expired() && self.env.imports_kind(&it.kind);
         self.env.tombstone(name).filter(is_due).map(Into::into)
     }
 

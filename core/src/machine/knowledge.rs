@@ -4,7 +4,7 @@ use super::task::Task;
 use super::{Env, MAX_OTHER_SPECS};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{RunId, SessionId};
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::published::ClaimIndex;
 
 #[derive(Clone, Debug, Default)]

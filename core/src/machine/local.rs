@@ -14,7 +14,7 @@ use crate::branch::{Ancestor, Branches, Header, Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
 use crate::deaths::SUSPECT_THRESHOLD;
 use crate::ids::{NodeId, SessionId};
-use crate::io::Cause;
+use crate::interface::Cause;
 use crate::lease::Epoch;
 use crate::message::Question;
 use crate::time::Time;

@@ -13,7 +13,7 @@ use super::local::Local;
 use super::{Env, Machine};
 use crate::compat::Feature;
 use crate::ids::{Kind, NodeId, SessionId};
-use crate::io::{Action, CallError, Cause, Gone, Notice};
+use crate::interface::{Action, CallError, Cause, Gone, Notice};
 use crate::members::Peer;
 use crate::message::Message;
 use crate::mode::Mode;

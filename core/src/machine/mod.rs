@@ -72,7 +72,7 @@ use tasks::Tasks;
 
 use super::claim::Spec;
 use super::ids::{Kind, Name, SessionId};
-use super::io::{Action, Event, FenceDeadlines, Gone, Notice, Now};
+use super::interface::{Action, Event, FenceDeadlines, Gone, Notice, Now};
 use super::message::Message;
 use super::mode::Mode;
 use super::placement::{self, Candidate};

@@ -10,7 +10,7 @@ use super::task::Task;
 use super::{Env, Machine};
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::message::{Answer, Message};

@@ -14,7 +14,7 @@ use super::task::Task;
 use super::{Env, Machine};
 use crate::claim::{Phase, Spec};
 use crate::ids::Name;
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::record::NodeState;
 
 /// How long a claim may be withheld from gossip. Most jobs that make a request or two have ended by then.

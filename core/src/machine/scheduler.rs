@@ -10,7 +10,7 @@ use super::task::Task;
 use super::{Env, Machine, TICK_INTERVAL};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
-use crate::io::Action;
+use crate::interface::Action;
 use crate::limits;
 use crate::members::Peer;
 use crate::message::Message;

@@ -8,7 +8,7 @@ use crate::branch::{Header, Position};
 use crate::claim::Phase;
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
-use crate::io::{Cause, Gone};
+use crate::interface::{Cause, Gone};
 use crate::members::{Members, Peer};
 use crate::mode::Mode;
 use crate::record::{NodeRecord, NodeState};
@@ -165,7 +165,7 @@ impl Machine {
         self.env.status.state.is_fenced() || self.env.fencing.is_fenced(self.env.config.mode)
     }
 
-    pub fn external_claims_of(&self, session: &SessionId) -> Vec<Claim> {
+    pub fn store_claims_of(&self, session: &SessionId) -> Vec<Claim> {
         let names = self.env.known.claims.names_of(session);
         let tasks = names.iter().filter_map(|name| self.tasks.get(name));
         let claims = tasks.filter_map(|task| task.claims.get(session));
@@ -247,7 +247,7 @@ impl Machine {
     }
 
     /// Whether a further actor leaves other tasks enough of [`MachineConfig::max_names`].
-    pub fn has_room_for_actors(&self) -> bool {
+    pub fn has_capacity_for_actors(&self) -> bool {
         self.env.free_names_for_actors() > 0
     }
 

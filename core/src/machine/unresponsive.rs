@@ -8,7 +8,7 @@ use super::activity::Activity;
 use super::local::Local;
 use super::{Env, Machine};
 use crate::ids::SessionId;
-use crate::io::Action;
+use crate::interface::Action;
 use crate::time::Time;
 
 /// After this many unanswered probes a peer is unresponsive. One is sent per tick, so a local stall cannot cause that.

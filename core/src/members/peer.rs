@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::refusals::Refusal;
 use crate::ids::{Name, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::lease::Epoch;
 use crate::placement::RecentPlacements;
 use crate::record::{CheckState, Load, NodeRecord, NodeState};

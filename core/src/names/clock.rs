@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::message::Message;
 use super::registrar::Registrar;
-use crate::io::Now;
+use crate::interface::Now;
 use crate::lease::Epoch;
 use crate::limits;
 use crate::time::Time;

@@ -7,7 +7,7 @@ use super::message::Message;
 use super::record::{Meta, Record};
 use super::view::ClusterView;
 use crate::ids::{Name, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 
 #[derive(Clone, Copy, Debug)]
 pub struct RegistrarTiming {

@@ -8,8 +8,8 @@ use std::iter::Peekable;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Kind, Meta, Record};
+use crate::forward_compat::grows;
 use crate::ids::{Name, SessionId};
-use crate::later::grows;
 use crate::limits;
 
 /// The most names in one message.

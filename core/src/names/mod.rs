@@ -26,8 +26,8 @@ mod waiters;
 
 use serde::{Deserialize, Serialize};
 
+use super::forward_compat::grows;
 use super::ids::Name;
-use super::later::grows;
 
 /// A namespace. Equal names in different scopes are unrelated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

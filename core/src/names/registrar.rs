@@ -18,7 +18,7 @@ use super::table::{Release, Table, TableDelta};
 use super::view::ClusterView;
 use super::waiters::WaitQueues;
 use crate::ids::{Name, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::lease::Epoch;
 use crate::limits;
 use crate::time::Time;
@@ -217,10 +217,10 @@ impl Registrar {
                 }
             }
             Event::AwaitPeers { call, peers } => {
-                self.await_readers(call, AwaitedPeers::AtLeast(peers))
+                self.await_readers(call, AwaitedPeers::AtLeast(peers));
             }
             Event::AwaitLockWitnesses { call } => {
-                self.await_readers(call, AwaitedPeers::LockWitnesses)
+                self.await_readers(call, AwaitedPeers::LockWitnesses);
             }
             Event::AwaitLinkedPeers { call } => {
                 self.await_readers(

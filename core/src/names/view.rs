@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::registrar::{Peer, Registrar};
 use crate::ids::SessionId;
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::mode::Voters;
 use crate::time::Time;
 

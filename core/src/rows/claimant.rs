@@ -6,7 +6,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::claim::RunCommand;
-use crate::io::{Outcome, Stuck};
+use crate::interface::{Outcome, Stuck};
 use crate::time::Time;
 
 /// How the task came to this node, and the settings that its claim of the row depends on.

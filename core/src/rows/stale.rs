@@ -29,10 +29,10 @@ pub struct ClaimReview {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ReviewOutcome {
     /// Keep the claim, and let gossip update it.
     Keep,
-    /// The claim is stale: report [`Event::ClaimOverruled`](crate::io::Event::ClaimOverruled) to the machine.
+    /// The claim is stale: report [`Event::ClaimOverruled`](crate::interface::Event::ClaimOverruled) to the machine.
     Drop,
     /// Read the row again after [`ROW_READ_INTERVAL`].
     ReadAgain(ClaimReview),
@@ -46,20 +46,22 @@ impl ClaimReview {
     }
 
     /// Takes one read of the name's row. `winner` is the session whose claim wins in this node's gossip.
-    pub fn judge(self, row: Option<&Row>, winner: Option<&str>) -> Verdict {
+    pub fn judge(self, row: Option<&Row>, winner: Option<&str>) -> ReviewOutcome {
         let seems_stale = match row {
             None => true,
-            Some(row) if row.run < self.run => return Verdict::Keep,
+            Some(row) if row.run < self.run => return ReviewOutcome::Keep,
             Some(row) if row.run > self.run || row.is_ended || row.is_asleep => true,
-            Some(row) if row.session.as_ref() == Some(&self.session) => return Verdict::Keep,
+            Some(row) if row.session.as_ref() == Some(&self.session) => return ReviewOutcome::Keep,
             Some(row) => winner.is_some() && row.session.as_deref() == winner,
         };
         match self.read_count + 1 {
-            _ if seems_stale && self.seemed_stale => Verdict::Drop,
-            MAX_READS => Verdict::Keep,
-            reads => {
-                Verdict::ReadAgain(Self { read_count: reads, seemed_stale: seems_stale, ..self })
-            }
+            _ if seems_stale && self.seemed_stale => ReviewOutcome::Drop,
+            MAX_READS => ReviewOutcome::Keep,
+            reads => ReviewOutcome::ReadAgain(Self {
+                read_count: reads,
+                seemed_stale: seems_stale,
+                ..self
+            }),
         }
     }
 }

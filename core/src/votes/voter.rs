@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::forward_compat::grows;
 use crate::ids::{Name, SessionId};
-use crate::later::grows;
 use crate::lease::Epoch;
 use crate::limits;
 use crate::planted::{Bug, planted};

@@ -158,7 +158,7 @@ async fn status(node: &Node, model: &Model, name: &str) -> Result<Event, axum::E
     let trouble = match node.task(name).info().await {
         Ok(info) => {
             let fails = info.activity.is_some_and(|activity| activity.attempts > 0);
-            (fails || info.state != handover::TaskState::Running).then_some(info.why.text)
+            (fails || info.state != handover::tasks::TaskState::Running).then_some(info.why.text)
         }
         Err(error) => Some(error.to_string()),
     };

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use handover::store::{Answer, Change, Checkpoint, Claim, Held, Store, Work, Write};
-use handover::{Kind, Name};
+use handover::tasks::{Kind, Name};
 use handover_postgres::Postgres;
 
 use crate::{connect, fresh_database, spread};

@@ -59,9 +59,9 @@ impl Flow for EndlessFlow {
     type Output = ();
 
     async fn run(&self, f: &mut FlowCx, ms: &u64) -> handover::Result<()> {
-        let rounds = f.repeat("rounds", (0, 0)).run(async |mut f, last| {
-            f.step("work", |_| work(*ms, last)).await.map(Continue)
-        });
+        let rounds = f
+            .repeat("rounds", (0, 0))
+            .run(async |mut f, last| f.step("work", |_| work(*ms, last)).await.map(Continue));
         rounds.await
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use handover::Name;
 use handover::store::call::{self, Lane, MAX_SMALL};
 use handover::store::{Answer, Change, StoreError, Write, Written};
+use handover::tasks::Name;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 

@@ -6,8 +6,8 @@ use futures_util::future::{join_all, try_join_all};
 use handover::controls::Rate;
 use handover::errors::OutputError;
 use handover::store::{Poll, Store};
-use handover::tasks::{Name, Signal};
-use handover::{Enqueue, Kind, Node};
+use handover::tasks::{Kind, Name, Signal};
+use handover::{Enqueue, Node};
 
 use crate::cluster::{Count, Order, soon};
 use crate::proxy::Proxy;

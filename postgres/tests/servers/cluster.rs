@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use handover::{Cx, Error, Fence, Node, NodeBuilder, Result, Retry, Step, Task, Timing};
+use handover::tasks::Fence;
+use handover::{Cx, Error, Node, NodeBuilder, Result, Retry, Step, Task, Timing};
 use handover_postgres::Postgres;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -55,7 +56,7 @@ impl Task for Count {
     async fn step(&self, cx: &mut Cx, order: &Order, done: &mut u64) -> Result<Step<u64>> {
         *done += 1;
         let is_first = self.steps(cx.name()).iter().all(|earlier| earlier.step != *done);
-        let (name, key) = (cx.name().to_owned(), cx.idempotency_key("pay"));
+        let (name, key) = (cx.name().to_owned(), cx.effect_key("pay", *done));
         let stepped = Stepped { name, step: *done, fence: cx.fence(), attempt: cx.attempt(), key };
         self.0.lock().unwrap().push(stepped.clone());
         if order.fails_at == Some(*done) && is_first {
@@ -144,11 +145,11 @@ pub(crate) async fn ready(node: NodeBuilder, beside: Option<&Node>) -> Node {
     let node = node.start().await.unwrap();
     soon(node.wait_ready()).await.unwrap();
     if let Some(seed) = beside {
-        let is_up = |peer: &handover::PeerStatus| {
+        let is_up = |peer: &handover::nodes::PeerStatus| {
             peer.session == *node.session()
                 && peer.linked
                 && !peer.kinds.is_empty()
-                && peer.state == handover::NodeState::Up
+                && peer.state == handover::nodes::NodeState::Up
         };
         until("the seed knows it", async || seed.peers().iter().any(is_up)).await;
     }

@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use handover::Enqueue;
 use handover::store::{Filter, Store, Write};
-use handover::{Enqueue, Name};
+use handover::tasks::Name;
 use handover_postgres::{Error, Postgres, Settings};
 use tokio::time::{sleep, timeout};
 

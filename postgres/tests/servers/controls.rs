@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use handover::Name;
 use handover::controls::{Rate, Target};
-use handover::store::{ControlChange, Filter, Store, Poll};
+use handover::store::{ControlChange, Filter, Poll, Store};
+use handover::tasks::Name;
 use tokio::time::{Instant, sleep};
 
-use crate::ledger::{rows_read, taken};
+use crate::rows::{rows_read, taken};
 use crate::sql::room;
 use crate::support::{Server, until};
 
@@ -133,7 +133,7 @@ async fn controls_and_turns_are_bounded() {
 #[tokio::test]
 async fn the_last_ended_pauses_are_kept_beside_the_limit() {
     let server = Server::new().await;
-    let (store, kind) = (server.store().await, handover::Kind::new("k").unwrap());
+    let (store, kind) = (server.store().await, handover::tasks::Kind::new("k").unwrap());
     let fill = "insert into handover.controls select 'ended/paused_key/' || i, 'old', i + 1, null, i from generate_series(1, 1000) i";
     server.execute(fill).await;
     store.control(&pause(Target::Key(key()))).await.unwrap();

@@ -3,7 +3,7 @@
 use handover::store::{Store, conformance};
 use handover_postgres::{Error, MIGRATIONS, Postgres};
 
-use crate::ledger::taken;
+use crate::rows::taken;
 use crate::sql::{claim, epoch, room, write};
 use crate::support::{Server, until};
 

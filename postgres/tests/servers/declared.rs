@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use handover::{Cx, Node, OutputError, Result, Step, Task};
+use handover::errors::OutputError;
+use handover::{Cx, Node, Result, Step, Task};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

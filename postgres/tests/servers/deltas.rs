@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use handover::store::{
-    Action, Answer, Change, Checkpoint, Command, End, Held, Poll, Sleep, Store,
-};
-use handover::{Epoch, Name};
+use handover::store::{Action, Answer, Change, Checkpoint, Command, End, Held, Poll, Sleep, Store};
+use handover::tasks::{Epoch, Name};
 use handover_postgres::{MIGRATIONS, Postgres};
 use uuid::Uuid;
 
@@ -195,7 +193,10 @@ async fn deltas_stay_with_a_failure_and_go_with_every_other_end() {
             _ => {
                 server.execute("select handover.note_retentions('{k}', '{0}')").await;
                 end(&run, failed(), Duration::ZERO).await;
-                run.store.poll("a", "", &Poll { beat: true, ..Poll::default() }, &[]).await.unwrap();
+                run.store
+                    .poll("a", "", &Poll { beat: true, ..Poll::default() }, &[])
+                    .await
+                    .unwrap();
             }
         }
         assert_eq!(server.number(ROWS).await, 0, "way {way}");

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use handover::{Enqueue, Node, RunError};
+use handover::errors::RunError;
+use handover::{Enqueue, Node};
 use handover_postgres::Postgres;
 use tokio::time::sleep;
 

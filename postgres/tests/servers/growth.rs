@@ -1,9 +1,8 @@
 //! The bytes that flows write to the WAL and send over links, by their number of steps.
 
-#![allow(deprecated, reason = "`Repeat::round` must keep working")]
-
 use std::io;
 use std::net::SocketAddr;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -57,25 +56,24 @@ impl Flow for Import {
             }
             Shape::List => {
                 f.step("list", |_| text(128 * count)).await?;
-                let mut rounds = f.repeat("rounds", 0usize);
-                loop {
-                    let (f, index) = rounds.round().await;
-                    if *index == count {
-                        break;
+                let rounds = f.repeat("rounds", 0usize).run(async |mut f, index| {
+                    if index == count {
+                        return Ok(Break(()));
                     }
                     f.step("ask", |_| text(0)).await?;
-                    *index += 1;
-                }
+                    Ok(Continue(index + 1))
+                });
+                rounds.await?;
             }
             Shape::Transcript => {
-                let mut rounds = f.repeat("rounds", Vec::<String>::new());
-                loop {
-                    let (f, transcript) = rounds.round().await;
+                let rounds = f.repeat("rounds", Vec::new()).run(async |mut f, mut transcript| {
                     if transcript.len() == count {
-                        break;
+                        return Ok(Break(()));
                     }
                     transcript.push(f.step("ask", |_| text(2048)).await?);
-                }
+                    Ok(Continue(transcript))
+                });
+                rounds.await?;
             }
             Shape::All => {
                 // Items that end within one checkpoint interval would never be written.

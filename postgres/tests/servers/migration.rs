@@ -1,13 +1,13 @@
 //! The migrations of the schema, beside users' transactions and autovacuum.
 
 use futures_util::future::join_all;
-use handover::Name;
-use handover::store::{Store, Status};
+use handover::store::{Status, Store};
+use handover::tasks::Name;
 use handover_postgres::MIGRATIONS;
 use tokio_postgres::Client;
 
-use crate::ledger::rows_read;
 use crate::rights::documented_grants;
+use crate::rows::rows_read;
 use crate::sql::room;
 use crate::support::{Server, connect, until};
 

@@ -1,7 +1,8 @@
 //! Mistakes of producers in SQL, and how an operator cleans up.
 
+use handover::Node;
 use handover::inspect::{BulkCommand, TaskQuery};
-use handover::{Kind, Node};
+use handover::tasks::Kind;
 
 use crate::cluster::{Count, soon, until_reason};
 use crate::support::{Server, until};

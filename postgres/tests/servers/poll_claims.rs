@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use handover::Epoch;
-use handover::store::{Store, Poll};
+use handover::store::{Poll, Store};
+use handover::tasks::Epoch;
 use handover_postgres::Postgres;
 use tokio::time::sleep;
 
@@ -118,8 +118,9 @@ async fn poll_names_the_evicted_session_that_had_claimed_a_run() {
     sleep(Duration::from_millis(5)).await;
     server.execute("select handover.start('t', 'k')").await;
     claim_all(&store, "a").await;
-    let assigned = store.poll("b", "", &Poll { evict: vec!["a".into()], ..room(9) }, &[]).await.unwrap();
-    assert_eq!(assigned.abandoned, [(handover::Name::new("t").unwrap(), "a".to_owned())]);
+    let assigned =
+        store.poll("b", "", &Poll { evict: vec!["a".into()], ..room(9) }, &[]).await.unwrap();
+    assert_eq!(assigned.abandoned, [(handover::tasks::Name::new("t").unwrap(), "a".to_owned())]);
 }
 
 #[needs::postgres]
@@ -129,7 +130,7 @@ async fn poll_names_the_run_that_an_assigned_run_has_replaced() {
     let store = server.store().await;
     server.execute("select handover.start('t', 'k'), handover.start('new', 'k')").await;
     server.execute("select handover.cancel('t')").await;
-    let name = handover::Name::new("t").unwrap();
+    let name = handover::tasks::Name::new("t").unwrap();
     let cancelled = store.describe(&name).await.unwrap().unwrap().run;
     server.execute("select handover.start('t', 'k', again => true)").await;
     let assigned = store.poll("a", "", &room(9), &[]).await.unwrap();

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use handover::Error;
 use handover::errors::HandleError;
 use handover::inspect::{BulkCommand, TaskQuery};
 use handover::prelude::*;
-use handover::{Error, Kind};
+use handover::tasks::Kind;
 
 use crate::cluster::{Count, ready, soon};
 use crate::support::Server;

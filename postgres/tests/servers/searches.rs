@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use handover::store::{Action, Filter, Store, Order, State};
-use handover::{Kind, Name};
+use handover::store::{Action, Filter, Order, State, Store};
+use handover::tasks::{Kind, Name};
 
 use crate::sql::room;
 use crate::support::{Server, until};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use handover::Name;
 use handover::store::Store;
+use handover::tasks::Name;
 use handover::trace::TraceContext;
 use handover_postgres::{Postgres, Schema, Settings};
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use handover::store::{Answer, Change, Claim, Held, Offer, Poll, Store, Work, Write, conformance};
-use handover::{Epoch, Kind, Name};
+use handover::tasks::{Epoch, Kind, Name};
 use handover_postgres::{Error, MIGRATIONS, Postgres};
 use tokio_postgres::Client;
 use tokio_postgres::error::DbError;
@@ -148,7 +148,8 @@ async fn an_open_transaction_of_a_user_delays_only_its_own_name() {
         change: claim(None),
     };
     let begun = Instant::now();
-    let answers = store.write("a", "", &(0..=200).map(of).collect::<Vec<_>>()).await.unwrap().answers;
+    let answers =
+        store.write("a", "", &(0..=200).map(of).collect::<Vec<_>>()).await.unwrap().answers;
     assert!(begun.elapsed() < Duration::from_secs(5), "a node waits no longer");
     assert!(
         matches!(answers[0], Answer::HoldsFrom(..))
@@ -303,7 +304,10 @@ async fn a_backlog_that_cannot_start_does_not_slow_a_poll_down() {
     let mut times = Vec::new();
     for _ in 0..51 {
         let begun = Instant::now();
-        assert_eq!(store.poll("a", "", &Poll { beat: true, ..room(10) }, &[]).await.unwrap().runs.len(), 10);
+        assert_eq!(
+            store.poll("a", "", &Poll { beat: true, ..room(10) }, &[]).await.unwrap().runs.len(),
+            10
+        );
         times.push(begun.elapsed());
     }
     times.sort();

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use handover::{Enqueue, Mode, OutputError, RunError, StartError, TaskState};
+use handover::errors::{OutputError, RunError, StartError};
+use handover::tasks::TaskState;
+use handover::{Enqueue, Mode};
 use handover_postgres::start;
 use tokio::time::sleep;
 

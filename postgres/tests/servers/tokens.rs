@@ -1,7 +1,7 @@
 //! Fencing tokens rise, however the database is moved.
 
-use handover::Epoch;
 use handover::store::{GENERATION_SHIFT, Store};
+use handover::tasks::Epoch;
 use handover_postgres::Postgres;
 
 use crate::connections::{disconnect, until_it_polls, url_of};
@@ -120,7 +120,8 @@ async fn node_leaves_an_old_primary_that_keeps_answering() {
     let store = Postgres::connect(&url_of(&[old.port, new.port])).await.unwrap();
     let before = take(&store, "a", "b").await;
     new.execute("select pg_promote()").await;
-    let has_moved = async || store.poll("b", "", &room(0), &[]).await.is_ok_and(|it| it.generation > 1);
+    let has_moved =
+        async || store.poll("b", "", &room(0), &[]).await.is_ok_and(|it| it.generation > 1);
     until("the node polls the new primary", has_moved).await;
     assert!(take(&store, "a", "c").await > before);
     assert_eq!(new.number("select count(*) from handover.tasks where owner = 'c'").await, 1);

@@ -4,8 +4,8 @@ use handover::store::{Action, Store};
 use handover_postgres::Postgres;
 use tokio_postgres::Client;
 
-use crate::ledger::taken;
 use crate::rights::documented_grants;
+use crate::rows::taken;
 use crate::sql::{error_of, room};
 use crate::support::{Server, until};
 

@@ -117,7 +117,7 @@ async fn every_cancel_of_a_failed_parent_reaches_its_children() {
     node.task("handle").cancel().await.unwrap();
     node.task("without undo").cancel_without_undo().await.unwrap();
     let mut agents = TaskQuery::default();
-    agents.kind = Some(handover::Kind::new("agent").unwrap());
+    agents.kind = Some(handover::tasks::Kind::new("agent").unwrap());
     assert_eq!(node.bulk_preview(BulkCommand::Cancel, &agents).await.unwrap().total, 1);
     assert_eq!(node.bulk(BulkCommand::Cancel, &agents).await.unwrap().changed, 1);
     assert_eq!(server.number("select handover.cancel('childless')::int::bigint").await, 0);

@@ -42,7 +42,7 @@ impl Served {
             }
             assert!(commits < 200, "it never waits: {self:?}");
             runs.extend(self.due.take());
-            *self = handover::decode(&handover::encode(self).unwrap()).unwrap();
+            *self = handover::tasks::decode(&handover::tasks::encode(self).unwrap()).unwrap();
         }
     }
 
@@ -59,9 +59,10 @@ impl Served {
     }
 
     fn through_466079c(&self) -> Self {
-        let released: Released = handover::decode(&handover::encode(self).unwrap()).unwrap();
+        let released: Released =
+            handover::tasks::decode(&handover::tasks::encode(self).unwrap()).unwrap();
         assert_eq!((released.until, released.due), (self.until, self.due));
-        handover::decode(&handover::encode(&released).unwrap()).unwrap()
+        handover::tasks::decode(&handover::tasks::encode(&released).unwrap()).unwrap()
     }
 }
 
@@ -180,16 +181,16 @@ fn state_of_5d8bce0_is_read_and_written_alike() {
         removed: Some(time + HOUR),
         visited: Vec::new(),
     };
-    assert_eq!(handover::decode::<Served>(recorded).unwrap(), served);
-    assert_eq!(handover::encode(&served).unwrap(), recorded);
+    assert_eq!(handover::tasks::decode::<Served>(recorded).unwrap(), served);
+    assert_eq!(handover::tasks::encode(&served).unwrap(), recorded);
 }
 
 #[test]
 fn state_of_91730a90_is_read_and_written_alike() {
     let recorded = include_bytes!("../../../tests/fixtures/v1/91730a90/schedule_state");
     let served = Served { removed: Some(9), visited: vec![7, u64::MAX], ..Served::default() };
-    assert_eq!(handover::decode::<Served>(recorded).unwrap(), served);
-    assert_eq!(handover::encode(&served).unwrap(), recorded);
+    assert_eq!(handover::tasks::decode::<Served>(recorded).unwrap(), served);
+    assert_eq!(handover::tasks::encode(&served).unwrap(), recorded);
 }
 
 #[test]
@@ -224,10 +225,13 @@ fn neither_466079c_nor_this_build_refuses_the_state_of_the_other() {
     let write = |name, state: Vec<u8>| std::fs::write(states.path().join(name), state).unwrap();
     let (mut served, _) = Served::daily_at_nine(Missed::Once);
     served.mark_removed(at("05-06T00:00"));
-    write("1.today", handover::encode(&served).unwrap());
-    write("1.released", handover::encode(&Released { until: Some(7), due: Some(7) }).unwrap());
-    handover::assert_resumable(&Old, states.path());
-    handover::assert_resumable(&crate::Schedules::default(), states.path());
+    write("1.today", handover::tasks::encode(&served).unwrap());
+    write(
+        "1.released",
+        handover::tasks::encode(&Released { until: Some(7), due: Some(7) }).unwrap(),
+    );
+    handover::tasks::assert_resumable(&Old, states.path());
+    handover::tasks::assert_resumable(&crate::Schedules::default(), states.path());
 }
 
 #[test]

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use handover::clock::{Clock, SystemClock, Time};
 use handover::controls::Target;
+use handover::errors::RunError;
 use handover::flow::{Flow, FlowCx};
 use handover::store::MemoryStore;
-use handover::{Classify, Cx, Node, Result, RunError, Step, Task, Timing};
+use handover::{Classify, Cx, Node, Result, Step, Task, Timing};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, Schedules, Times};
 use tokio::time::{sleep, timeout};

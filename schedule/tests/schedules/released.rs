@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use handover::store::MemoryStore;
-use handover::{Cx, Node, NodeBuilder, Result, Step, Task, Timing, decode, encode};
+use handover::tasks::{decode, encode};
+use handover::{Cx, Node, NodeBuilder, Result, Step, Task, Timing};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, Schedules, Served, Times};
 use serde::{Deserialize, Serialize};

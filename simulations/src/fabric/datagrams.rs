@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use handover::Datagrams;
+use handover::net::Datagrams;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 

@@ -47,7 +47,7 @@ mod tests {
     use std::sync::Arc;
 
     use futures_util::FutureExt;
-    use handover::{Datagrams, Listener};
+    use handover::net::{Datagrams, Listener};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::super::datagrams::Socket;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use handover::{Datagrams, Listener, Network, Stream};
+use handover::net::{Datagrams, Listener, Network, Stream};
 use tokio::time::sleep;
 
 use super::datagrams::Socket;

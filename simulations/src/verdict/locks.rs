@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 
 use super::{Circumstances, Invariant, Verdict, Window, seconds};
 use crate::fabric::{Nanos, nanos};

@@ -1,6 +1,6 @@
 //! A call is answered by who serves the name, and by nobody else; or its caller is told what became of it.
 
-use handover::MailError;
+use handover::errors::MailError;
 
 use super::{Circumstances, Invariant, Verdict};
 

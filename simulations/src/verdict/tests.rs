@@ -1,4 +1,5 @@
-use handover::{MailError, TaskState};
+use handover::errors::MailError;
+use handover::tasks::TaskState;
 
 use super::*;
 use crate::calls::Call;

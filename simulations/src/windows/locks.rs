@@ -3,7 +3,8 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 
 use super::duration;
 use super::situations::P;

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 use serde::Deserialize;
 
 use self::situations::{ALL, Figure, Measured, Situation, Window};

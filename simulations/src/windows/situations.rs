@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use handover::{Mode, Pace, Timing};
+use handover::nodes::Pace;
+use handover::{Mode, Timing};
 
 /// A row of the page.
 pub(super) struct Situation {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use handover::MailError;
 use handover::actor::{Actor, ActorCx, Handler};
+use handover::errors::MailError;
 use handover::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -299,7 +299,7 @@ mod tests {
                 late: BTreeSet::from_iter(is_late.then_some(7)),
                 ..Facts::default()
             });
-            let name = handover::Name::new("sale/0").unwrap();
+            let name = handover::tasks::Name::new("sale/0").unwrap();
             let failed = Err(MailError::Failed { name, why: String::new() });
             model.judge_answer((0, 7), &node(1), &failed);
             assert_eq!(model.sales.all[0].refused.contains(&7), is_late);

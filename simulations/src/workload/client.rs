@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use handover::{Enqueue, Node, RunError};
+use handover::errors::RunError;
+use handover::{Enqueue, Node};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 

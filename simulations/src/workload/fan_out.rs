@@ -1,6 +1,6 @@
 //! The rules for a fan-out: its bound holds and is used, and its results are in order.
 
-use handover::ChildError;
+use handover::errors::ChildError;
 
 use super::facts::{Facts, Phase, parent_of};
 use super::model::Model;

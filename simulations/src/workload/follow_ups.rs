@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use handover::{Cx, Enqueue, Node, Result, RunId, Step, Task};
+use handover::tasks::RunId;
+use handover::{Cx, Enqueue, Node, Result, Step, Task};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 

@@ -30,7 +30,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use handover::{Mode, Node, NodeBuilder, Running};
+use handover::tasks::Running;
+use handover::{Mode, Node, NodeBuilder};
 use handover_schedule::jiff::Timestamp;
 use handover_schedule::{Missed, ScheduleError, Schedules, Times};
 use rand::RngExt;

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use handover::errors::{HandleError, OutputError};
 use handover::inspect::TaskInfo;
-use handover::{Cx, Error, HandleError, OutputError, TaskState};
+use handover::tasks::TaskState;
+use handover::{Cx, Error};
 
 use super::actors::Sales;
 use super::aimed::Probes;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use handover::{ChildError, Cx, Error, Result, Retry, Step, Task};
+use handover::errors::ChildError;
+use handover::{Cx, Error, Result, Retry, Step, Task};
 use tokio::time::sleep;
 
 use super::facts::{Activity, Exit};

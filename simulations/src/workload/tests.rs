@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use handover::{Error, OutputError};
+use handover::Error;
+use handover::errors::OutputError;
 
 use super::SECOND;
 use super::facts::{Command, End, Exit, Facts};

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use handover::Error;
 use handover::actor::{Actor, ActorCx, Handler};
 use handover::prelude::*;
-use handover::{Error, MailError};
 
 use super::Workload;
 use super::model::Model;

@@ -1,6 +1,6 @@
 //! `why` names the true reason.
 
-use handover::HandleError;
+use handover::errors::HandleError;
 use handover::inspect::{TaskInfo, Why};
 
 use super::facts::{Activity, Exit, Facts, Phase};

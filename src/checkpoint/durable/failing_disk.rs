@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redb::{Database, DatabaseError, StorageBackend};
 
-use super::medium::{Fill, Medium};
+use super::database_file::{DatabaseFile, Fill};
 use super::overlay::Overlay;
 
 #[derive(Clone, Debug)]
@@ -148,7 +148,7 @@ impl StorageBackend for FailingDisk {
     }
 }
 
-impl Medium for FailingDisk {
+impl DatabaseFile for FailingDisk {
     fn open(&self) -> Result<Option<Database>, DatabaseError> {
         let new = self.lock().bytes.is_empty();
         match new {

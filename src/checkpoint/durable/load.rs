@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata};
 
-use super::medium::Medium;
+use super::database_file::DatabaseFile;
 use super::rows::{self, COMMITS, Record, Row, TABLES, Table};
 use super::{OpenError, patches, salvage};
 use crate::checkpoint::catalog::{Catalog, CheckpointKey, Run, RunKey, key};
@@ -83,31 +83,40 @@ fn message(panic: &(dyn Any + Send)) -> String {
 
 /// Opens the database, makes it if there is none, replaces it if it is broken. `suspicion`: what
 /// broke while it was used, although it could be read; it is replaced then.
-pub(super) fn load(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, OpenError> {
-    let loaded = load_rows(medium, suspicion)?;
+pub(super) fn load(
+    database_file: &dyn DatabaseFile,
+    suspicion: Option<String>,
+) -> Result<Loaded, OpenError> {
+    let loaded = load_rows(database_file, suspicion)?;
     if matches!(guarded(|| patches::fold(&loaded.database)), Ok(false)) {
         return Ok(loaded);
     }
     // After a failure, as on a full disk, the fallbacks stand for the patches.
     close(loaded.database);
-    Ok(Loaded { damage: loaded.damage, ..load_rows(medium, None)? })
+    Ok(Loaded { damage: loaded.damage, ..load_rows(database_file, None)? })
 }
 
-fn load_rows(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, OpenError> {
+fn load_rows(
+    database_file: &dyn DatabaseFile,
+    suspicion: Option<String>,
+) -> Result<Loaded, OpenError> {
     let open = || {
-        medium.open().map_err(|error| match error {
+        database_file.open().map_err(|error| match error {
             DatabaseError::Storage(error) => error.into(),
             error => Fault::Failed(error.into()),
         })
     };
     match guarded(open) {
-        Ok(Some(database)) if suspicion.is_some() => replace(medium, Some(database), suspicion),
+        Ok(Some(database)) if suspicion.is_some() => {
+            replace(database_file, Some(database), suspicion)
+        }
         Ok(Some(mut database)) => match guarded(|| scan(&database)) {
             Ok(scan) => match guarded(|| verify(&mut database)) {
                 Ok(()) => Ok(scan.into_loaded(database)),
                 Err(Fault::Broken(what)) => {
                     close(database);
-                    let mut loaded = replace(medium, salvage::open(medium), Some(what))?;
+                    let mut loaded =
+                        replace(database_file, salvage::open(database_file), Some(what))?;
                     loaded.damage.extend(note_unusable(&mut loaded.catalog, scan.unusable));
                     Ok(loaded)
                 }
@@ -116,14 +125,16 @@ fn load_rows(medium: &dyn Medium, suspicion: Option<String>) -> Result<Loaded, O
                     Err(error.into())
                 }
             },
-            Err(Fault::Broken(what)) => replace(medium, Some(database), Some(what)),
+            Err(Fault::Broken(what)) => replace(database_file, Some(database), Some(what)),
             Err(Fault::Failed(error)) => {
                 close(database);
                 Err(error.into())
             }
         },
-        Ok(None) => replace(medium, None, None),
-        Err(Fault::Broken(what)) => replace(medium, salvage::open(medium), Some(what)),
+        Ok(None) => replace(database_file, None, None),
+        Err(Fault::Broken(what)) => {
+            replace(database_file, salvage::open(database_file), Some(what))
+        }
         Err(Fault::Failed(error)) => Err(error.into()),
     }
 }
@@ -140,13 +151,13 @@ fn verify(database: &mut Database) -> Result<(), Fault> {
 
 /// Puts a new file in the place of one, with whatever `old` still gives, and says so if that was `broken`.
 pub(super) fn replace(
-    medium: &dyn Medium,
+    database_file: &dyn DatabaseFile,
     mut old: Option<Database>,
     broken: Option<String>,
 ) -> Result<Loaded, OpenError> {
     let mut saved = 0;
     let replaced = guarded(|| {
-        Ok(medium.replace(&mut |new| {
+        Ok(database_file.replace(&mut |new| {
             let carried = carry_over(old.as_ref(), new);
             // Closing writes: not once the new file has taken its place.
             if let Some(old) = old.take() {

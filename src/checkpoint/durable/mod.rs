@@ -1,10 +1,10 @@
 //! The store of a node with a data directory: one redb file.
 
+mod database_file;
 #[cfg(test)]
 mod failing_disk;
 mod growth;
 mod load;
-mod medium;
 mod overlay;
 mod patches;
 #[cfg(test)]
@@ -22,8 +22,8 @@ use std::path::Path;
 use bytes::Bytes;
 use redb::{Database, ReadableDatabase};
 
+use self::database_file::{DatabaseFile, DiskFile};
 use self::load::{Fault, Loaded, guarded};
-use self::medium::{FileMedium, Medium};
 pub(super) use self::overlay::peek;
 use self::patches::Successor;
 use self::rows::{COMMITS, Record, Table};
@@ -73,7 +73,7 @@ impl From<redb::Error> for OpenError {
 /// reopened at the next use, so that the store works again when the disk does.
 #[derive(Debug)]
 pub(crate) struct DurableStore {
-    medium: Box<dyn Medium>,
+    database_file: Box<dyn DatabaseFile>,
     inner: Mutex<Inner>,
 }
 
@@ -120,9 +120,9 @@ impl DurableStore {
     /// # Errors
     /// See [`OpenError`].
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
-        let medium = FileMedium::new(path);
-        let loaded = load::load(&medium, None)?;
-        Ok(Self::of(Box::new(medium), loaded))
+        let database_file = DiskFile::new(path);
+        let loaded = load::load(&database_file, None)?;
+        Ok(Self::of(Box::new(database_file), loaded))
     }
 
     /// Moves the file aside without reading it, and makes an empty one. [`CheckpointStore::take_damage`] tells `why`.
@@ -130,9 +130,9 @@ impl DurableStore {
     /// # Errors
     /// See [`OpenError`].
     pub(crate) fn set_aside(path: &Path, why: String) -> Result<Self, OpenError> {
-        let medium = FileMedium::new(path);
-        let loaded = load::replace(&medium, None, Some(why))?;
-        Ok(Self::of(Box::new(medium), loaded))
+        let database_file = DiskFile::new(path);
+        let loaded = load::replace(&database_file, None, Some(why))?;
+        Ok(Self::of(Box::new(database_file), loaded))
     }
 
     /// There was no file where there had been one.
@@ -140,9 +140,9 @@ impl DurableStore {
         self.inner.lock().damage.push(Damage::Missing);
     }
 
-    fn of(medium: Box<dyn Medium>, loaded: Loaded) -> Self {
+    fn of(database_file: Box<dyn DatabaseFile>, loaded: Loaded) -> Self {
         Self {
-            medium,
+            database_file,
             inner: Mutex::new(Inner {
                 database: Some(loaded.database),
                 catalog: loaded.catalog,
@@ -162,12 +162,13 @@ impl DurableStore {
 impl Inner {
     /// Opens the file again after a failure. The catalog is as acknowledged; if the file is not,
     /// because a commit that was reported as failed has happened, it is read anew.
-    fn reopen(&mut self, medium: &dyn Medium) -> Result<(), StoreError> {
+    fn reopen(&mut self, database_file: &dyn DatabaseFile) -> Result<(), StoreError> {
         if self.database.is_some() {
             return Ok(());
         }
         if self.suspicion.is_none()
-            && let Ok(Some(database)) = guarded(|| Ok(medium.open().map_err(redb::Error::from)?))
+            && let Ok(Some(database)) =
+                guarded(|| Ok(database_file.open().map_err(redb::Error::from)?))
         {
             if load::commits(&database).is_ok_and(|commits| commits == self.commits) {
                 self.database = Some(database);
@@ -176,7 +177,7 @@ impl Inner {
             load::close(database);
         }
         let Loaded { database, catalog, commits, damage, strays } =
-            load::load(medium, self.suspicion.clone()).map_err(|error| StoreError::Io {
+            load::load(database_file, self.suspicion.clone()).map_err(|error| StoreError::Io {
                 kind: io::ErrorKind::Other,
                 message: error.to_string(),
             })?;
@@ -192,10 +193,10 @@ impl Inner {
     /// Uses the database; on any failure it is closed, since redb takes nothing more then.
     fn with<T>(
         &mut self,
-        medium: &dyn Medium,
+        database_file: &dyn DatabaseFile,
         use_it: impl FnOnce(&Database) -> Result<T, Fault>,
     ) -> Result<T, StoreError> {
-        self.reopen(medium)?;
+        self.reopen(database_file)?;
         let Some(database) = &self.database else {
             return Err(StoreError::Stopped);
         };
@@ -216,10 +217,10 @@ impl Inner {
         })
     }
 
-    fn commit(&mut self, medium: &dyn Medium, ops: &[Op]) -> Result<(), StoreError> {
+    fn commit(&mut self, database_file: &dyn DatabaseFile, ops: &[Op]) -> Result<(), StoreError> {
         // The count itself may be damaged.
         let (number, has_patches) = (self.commits.wrapping_add(1), self.has_patches);
-        self.with(medium, |database| commit(database, ops, number, has_patches))?;
+        self.with(database_file, |database| commit(database, ops, number, has_patches))?;
         (self.commits, self.has_patches) = (number, true);
         Ok(())
     }
@@ -340,11 +341,11 @@ impl Inner {
 
     fn read(
         &mut self,
-        medium: &dyn Medium,
+        database_file: &dyn DatabaseFile,
         table: Table,
         row_key: &[u8],
     ) -> Result<Option<Bytes>, StoreError> {
-        self.with(medium, |database| {
+        self.with(database_file, |database| {
             let table = database.begin_read()?.open_table(table.definition())?;
             let row = table.get(row_key)?;
             Ok(row.map(|row| Bytes::copy_from_slice(row.value())))
@@ -420,9 +421,9 @@ fn commit(database: &Database, ops: &[Op], number: u64, has_patches: bool) -> Re
 impl CheckpointStore for DurableStore {
     fn apply(&self, batch: Vec<Write>) -> Vec<Result<(), StoreError>> {
         let mut inner = self.inner.lock();
-        let medium = self.medium.as_ref();
+        let database_file = self.database_file.as_ref();
         // Before planning: what reopening finds may differ from the catalog.
-        if let Err(error) = inner.reopen(medium) {
+        if let Err(error) = inner.reopen(database_file) {
             return batch.iter().map(|_| Err(error.clone())).collect();
         }
         let mut undo: BTreeMap<RunKey, Option<Run>> = BTreeMap::new();
@@ -444,7 +445,7 @@ impl CheckpointStore for DurableStore {
             return results;
         }
         ops.extend(inner.strays.drain(..).map(|key| Op::Remove(Table::Outputs, key)));
-        match inner.commit(medium, &ops) {
+        match inner.commit(database_file, &ops) {
             Ok(()) => inner.rewritten(&ops),
             Err(error) => {
                 for (run_key, run) in undo {
@@ -466,7 +467,7 @@ impl CheckpointStore for DurableStore {
         writer: &SessionId,
     ) -> Result<Option<(Header, Bytes)>, StoreError> {
         let mut inner = self.inner.lock();
-        inner.reopen(self.medium.as_ref())?;
+        inner.reopen(self.database_file.as_ref())?;
         let run_key = (name.clone(), run);
         let known = inner.catalog.get(&run_key);
         let Some(expected) = known.and_then(|run| run.find(position, writer)).cloned() else {
@@ -475,8 +476,8 @@ impl CheckpointStore for DurableStore {
         let checkpoint_key = key(&expected);
         let row_key = rows::checkpoint_key(&run_key, &checkpoint_key);
         let has_patches = inner.has_patches;
-        let row =
-            inner.with(self.medium.as_ref(), |it| patches::read(it, &row_key, has_patches))?;
+        let row = inner
+            .with(self.database_file.as_ref(), |it| patches::read(it, &row_key, has_patches))?;
         let what = match row.map(|row| envelope::decode(&row)) {
             Some(Ok((header, state))) if header == expected => return Ok(Some((header, state))),
             Some(Ok(_)) => "a different checkpoint is stored under its key".into(),
@@ -489,15 +490,20 @@ impl CheckpointStore for DurableStore {
 
     fn get_output(&self, name: &Name, run: RunId) -> Result<Option<Bytes>, StoreError> {
         let mut inner = self.inner.lock();
-        inner.reopen(self.medium.as_ref())?;
+        inner.reopen(self.database_file.as_ref())?;
         let run_key = (name.clone(), run);
         let known = inner.catalog.get(&run_key);
         if !known.is_some_and(|run| matches!(run.end, Some((_, true)))) {
             return Ok(None);
         }
-        let mut row = inner.read(self.medium.as_ref(), Table::Outputs, &rows::run_key(&run_key))?;
+        let mut row =
+            inner.read(self.database_file.as_ref(), Table::Outputs, &rows::run_key(&run_key))?;
         if row.is_none() {
-            row = inner.read(self.medium.as_ref(), Table::Outputs, &rows::long_key(&run_key))?;
+            row = inner.read(
+                self.database_file.as_ref(),
+                Table::Outputs,
+                &rows::long_key(&run_key),
+            )?;
         }
         let what = match row.as_deref().map(rows::open_output) {
             Some(Ok(output)) => return Ok(Some(Bytes::copy_from_slice(output))),
@@ -515,23 +521,23 @@ impl CheckpointStore for DurableStore {
 
     fn runs(&self) -> Result<Vec<StoredRun>, StoreError> {
         let mut inner = self.inner.lock();
-        inner.reopen(self.medium.as_ref())?;
+        inner.reopen(self.database_file.as_ref())?;
         Ok(inner.catalog.stored())
     }
 
     fn read_archive(&self, archive: &mut Archive, wall_ms: u64) -> Result<(), StoreError> {
-        let (mut inner, medium) = (self.inner.lock(), self.medium.as_ref());
-        let (useless, count) = match inner.with(medium, |it| tombstones::read(it, archive, wall_ms))
-        {
-            Ok(read) => read,
-            // The next use replaces the file and reports the damage. Peers have the tombstones.
-            Err(_) if inner.suspicion.is_some() => return Ok(()),
-            Err(error) => return Err(error),
-        };
+        let (mut inner, database_file) = (self.inner.lock(), self.database_file.as_ref());
+        let (useless, count) =
+            match inner.with(database_file, |it| tombstones::read(it, archive, wall_ms)) {
+                Ok(read) => read,
+                // The next use replaces the file and reports the damage. Peers have the tombstones.
+                Err(_) if inner.suspicion.is_some() => return Ok(()),
+                Err(error) => return Err(error),
+            };
         inner.damage.extend((count > 0).then_some(Damage::Tombstones { count }));
         // On a full disk the rows stay until the next start.
         if !useless.is_empty() {
-            let _ = inner.commit(medium, &useless);
+            let _ = inner.commit(database_file, &useless);
         }
         Ok(())
     }

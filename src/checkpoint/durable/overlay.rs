@@ -13,7 +13,7 @@ use std::sync::Arc;
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 
-use super::medium::{Fill, Medium, builder};
+use super::database_file::{DatabaseFile, Fill, builder};
 use super::{OpenError, growth, load};
 use crate::checkpoint::Damage;
 use crate::mutex::Mutex;
@@ -141,7 +141,7 @@ impl StorageBackend for Overlay {
     }
 }
 
-impl Medium for Overlay {
+impl DatabaseFile for Overlay {
     fn open(&self) -> Result<Option<Database>, DatabaseError> {
         // redb would take an empty file for a new one, and nobody would learn of the loss.
         if self.0.lock().len == 0 {

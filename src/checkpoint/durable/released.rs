@@ -84,7 +84,7 @@ fn tombstone(phase: Phase) -> Tombstone {
         retention: Duration::from_secs(60),
         checkpointed: has_failed,
         pinned: has_failed,
-        in_ledger: has_failed,
+        in_store: has_failed,
         was_quiet: false,
         is_closed_actor: false,
         is_resolved: false,

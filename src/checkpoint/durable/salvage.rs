@@ -5,8 +5,8 @@ use std::io;
 use redb::{Database, StorageBackend};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::database_file::DatabaseFile;
 use super::load::guarded;
-use super::medium::Medium;
 use super::overlay::Overlay;
 
 const PAGE: u64 = 4096;
@@ -17,11 +17,11 @@ const SLOT_LEN: usize = 112;
 /// The offset in a slot of the flag that says whether redb's system tables exist.
 const HAS_SYSTEM_TABLES: usize = 2;
 
-pub(super) fn open(medium: &dyn Medium) -> Option<Database> {
+pub(super) fn open(database_file: &dyn DatabaseFile) -> Option<Database> {
     // With the system tables first: without them, redb refuses a file that has any damaged row.
     [true, false].into_iter().find_map(|keeps_system_tables| {
         let open = || {
-            let file = medium.overlay()?;
+            let file = database_file.overlay()?;
             // redb opens no file whose end is missing.
             file.set_len(file.len()?.saturating_mul(2).div_ceil(PAGE) * PAGE)?;
             if !keeps_system_tables {

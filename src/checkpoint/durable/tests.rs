@@ -172,7 +172,7 @@ fn the_first_release_finds_no_long_last_state_and_what_it_leaves_behind_is_remov
     let store = on(&disk);
     assert_eq!(store.get_output(&a.0, a.1), Ok(Some(last)));
     let has = |store: &DurableStore, key: &[u8]| {
-        let found = store.inner.lock().read(store.medium.as_ref(), Table::Outputs, key);
+        let found = store.inner.lock().read(store.database_file.as_ref(), Table::Outputs, key);
         found.unwrap().is_some()
     };
     assert!(!has(&store, &rows::run_key(&a)), "the first release looks there");

@@ -237,7 +237,7 @@ fn made_up_sources_of_one_session_do_not_grow_the_table_of_addresses() {
         let counter = 10 + u64::from(number);
         let _ = peers.accept(&header(2, counter, None), (from, 100), 1, at(u64::from(number) * 10));
     }
-    assert!(peers.places.len() <= 30);
+    assert!(peers.address_book.len() <= 30);
     assert_eq!(peers.route(address(2)), Some(address(2)));
 }
 

@@ -1,6 +1,6 @@
 //! Each part of gossip ends or panics: it is reported, goes on, and peers see the same session.
 
-use super::super::watch::Part;
+use super::super::supervisor::Part;
 use super::*;
 
 /// A pair that has published and read.
@@ -45,9 +45,9 @@ async fn goes_on(a: &Node, b: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_of_the_pump_is_reported_and_it_continues_with_the_same_counters() {
+async fn a_panic_of_the_socket_task_is_reported_and_it_continues_with_the_same_counters() {
     let (a, b) = pair().await;
-    a.gossip.shared.doomed.lock().replace(Part::Pump);
+    a.gossip.shared.doomed.lock().replace(Part::SocketTask);
     until_ended(&a, "pump: it panicked: a test wants it").await;
     goes_on(&a, &b).await;
     assert_eq!(a.generations.lock().unwrap().len(), 1, "the engine did not notice");

@@ -213,7 +213,8 @@ impl Recorder for Gauges {
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
         let labels: Vec<&str> = key.labels().map(metrics::Label::value).collect();
         let name = format!("{} {}", key.name(), labels.join(" "));
-        Gauge::from_arc(Arc::clone(self.0.lock().unwrap().entry(name).or_default()))
+        let values = Arc::clone(self.0.lock().unwrap().entry(name).or_default());
+        Gauge::from_arc(values)
     }
     fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
         Histogram::noop()

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::msgpack::{decode, encode};
-use crate::rules::io::Cause;
+use crate::rules::interface::Cause;
 
 const NOON: u64 = 1_800_000_000_000;
 

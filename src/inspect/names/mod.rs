@@ -26,13 +26,13 @@ pub struct NameQuery {
     pub name: Option<Name>,
     /// Only entries of this kind. By default, a group is one entry, and its members are left out.
     pub kind: Option<NameKind>,
-    /// Only entries in this [scope](crate::Names::scope). By default, the listing covers the
+    /// Only entries in this [scope](crate::names::Names::scope). By default, the listing covers the
     /// cluster-wide registry and every scope that the answering node has joined.
     pub scope: Option<Name>,
     /// The [`NamePage::next`] of the previous page, which may come from another node.
     pub after: Option<String>,
     /// The maximum number of entries to list. The default is 100, and the limit is
-    /// [`NameQuery::MAX_LIMIT`].
+    /// `NameQuery::MAX_LIMIT`.
     pub limit: usize,
 }
 
@@ -54,9 +54,9 @@ impl Default for NameQuery {
 pub enum NameKind {
     /// A registered name.
     Name,
-    /// A name that is held as a [lock](crate::Names::lock), or that a caller waits for.
+    /// A name that is held as a [lock](crate::names::Names::lock), or that a caller waits for.
     Lock,
-    /// A [group](crate::Names::join) with at least one member.
+    /// A [group](crate::names::Names::join) with at least one member.
     Group,
     /// One member of a group.
     Member,
@@ -76,7 +76,7 @@ pub struct NamePage {
     pub groups: usize,
     /// The entries of this page, sorted by name.
     pub names: Vec<NameInfo>,
-    /// The value of [`NameQuery::after`] for the next page, or `None` on the last page.
+    /// The value of `NameQuery::after` for the next page, or `None` on the last page.
     pub next: Option<String>,
     /// The scopes that the answering node has joined. It knows no names of other scopes.
     pub scopes: Vec<Name>,

@@ -12,12 +12,12 @@ use uuid::Uuid;
 
 pub(crate) use self::commands::{ActorCommand, SYSTEM};
 use super::handle::asks::{ASK_TIMEOUT, start, start_and_ask};
-use crate::node::backend::life::{Life, NO_STORE, last_output, receipts_in};
-use crate::node::backend::messages::{Errand, Key, open_answer};
+use crate::messaging::{Body, Message, SavedState};
 use crate::node::backend::starts::{EncodedArgs, NewRun};
 use crate::node::backend::task::TaskRef;
+use crate::node::messaging::actor_lifecycle::{Life, NO_STORE, last_output, receipts_in};
+use crate::node::messaging::calls::{Key, SendKind, open_answer};
 use crate::node::{MailError, Node, RunError};
-use crate::post::{Body, Message, SavedState};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::{Kind, Name, SessionId};
 use crate::task::codec::Limits;
@@ -74,7 +74,7 @@ impl Node {
                 continue;
             }
             let message = Body::Encoded(message.clone());
-            let asked = start_and_ask((self, &task), new, Errand::AskActor(key), left(), message);
+            let asked = start_and_ask((self, &task), new, SendKind::AskActor(key), left(), message);
             let error = match asked.await {
                 Err(error @ MailError::NotFound { .. }) => error,
                 answer => return answer,
@@ -105,7 +105,7 @@ impl Node {
 
     /// Whether a new actor would have to wait. With a store it waits there, and takes no name.
     async fn lacks_room_for_actors(&self) -> bool {
-        let has_room = self.local().read(|control| control.machine().has_room_for_actors());
+        let has_room = self.local().read(|control| control.machine().has_capacity_for_actors());
         !self.0.has_runs_in_store() && !self.is_detached() && has_room.await == Ok(false)
     }
 
@@ -116,7 +116,7 @@ impl Node {
         request: Bytes,
     ) -> Result<R, MailError> {
         let task = TaskRef::named(self.local(), name.clone()).of_kind(kind);
-        self.backend().send(&task, Errand::Call, ASK_TIMEOUT, Body::Encoded(request)).await
+        self.backend().send(&task, SendKind::Call, ASK_TIMEOUT, Body::Encoded(request)).await
     }
 
     pub(crate) async fn stored_state(&self, name: &Name, run: Uuid) -> Option<SavedState> {
@@ -139,7 +139,7 @@ impl Node {
         }
         let revision =
             local.read(|control| control.machine().config().record.revision.clone()).await?;
-        let view = local.board.view();
+        let view = local.shared_state.view();
         let hosts = view.peers.iter().filter(|it| it.gone.is_none() && it.kinds.contains(&kind));
         let own = local.kinds.get(&kind).map(|_| revision.as_str());
         let mut builds = hosts.filter_map(|it| it.revision.as_deref()).chain(own);
@@ -179,6 +179,6 @@ impl Node {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.local().board.view().closed
+        self.local().shared_state.view().closed
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::one_line;
 use crate::node::backend::starts::{EncodedArgs, NewRun};
 use crate::node::backend::task::TaskRef;
-use crate::node::shared::board::View;
+use crate::node::shared::shared_state::View;
 use crate::node::{HandleError, Node, WeakNode};
 use crate::registry::{Entry, TaskState};
 use crate::rules::backoff::Backoff;
@@ -46,7 +46,7 @@ pub(in crate::node) fn keep_running(node: &Node) {
     if tasks.is_empty() {
         return;
     }
-    let mut views = node.local().board.views();
+    let mut views = node.local().shared_state.views();
     spawn_until_over(node, async move {
         views.wait_for(|view| view.ready).await.ok()?;
         loop {
@@ -58,7 +58,7 @@ pub(in crate::node) fn keep_running(node: &Node) {
 }
 
 fn spawn_until_over(node: &Node, work: impl Future<Output = Option<()>> + Send + 'static) {
-    let mut views = node.local().board.views();
+    let mut views = node.local().shared_state.views();
     node.local().runtime.spawn(async move {
         tokio::select! {
             biased;
@@ -130,16 +130,18 @@ impl Node {
         if !may_be_declared || local.kinds.declared.has_name(&task.name) {
             return;
         }
-        let mut awaited = local.board.awaited_undeclared.lock();
+        let mut awaited = local.shared_state.awaited_undeclared.lock();
         if awaited.len() >= DeclaredNames::MAX * 2 || !awaited.insert(task.name.clone()) {
             return;
         }
-        let (weak, name, board) = (self.downgrade(), task.name.clone(), local.board.clone());
+        let (weak, name, shared_state) =
+            (self.downgrade(), task.name.clone(), local.shared_state.clone());
         let sure_at = local.started + RESUME_TIME;
         spawn_until_over(self, async move {
-            let (mut changes, mut backoff) = (board.registry.changes_of(&name), CALL_BACKOFF);
+            let (mut changes, mut backoff) =
+                (shared_state.registry.changes_of(&name), CALL_BACKOFF);
             loop {
-                let entry = board.registry.get(&name);
+                let entry = shared_state.registry.get(&name);
                 if entry.as_ref().is_some_and(Entry::is_undeclared) {
                     let resumed = weak.upgrade()?.task(name.as_str()).resume().await;
                     tracing::info!(target: "handover::task", ?name, ?resumed, "the task is no longer declared, and continues because of `run`");
@@ -148,7 +150,7 @@ impl Node {
                 }
                 let is_settled = |it: &Entry| !it.is_declared || it.state.is_ended();
                 if Instant::now() >= sure_at && entry.as_ref().is_none_or(is_settled) {
-                    board.awaited_undeclared.lock().remove(&name);
+                    shared_state.awaited_undeclared.lock().remove(&name);
                     return Some(());
                 }
                 if let Ok(change) = timeout(RESUME_TIME, changes.next()).await {

@@ -69,7 +69,7 @@ impl Node {
     /// A node is also unready while the tasks' runtime is blocked, and until its
     /// [`ready_check`](crate::NodeBuilder::ready_check) has passed.
     pub fn is_ready(&self) -> bool {
-        self.local().board.view().serves()
+        self.local().shared_state.view().serves()
     }
 
     /// Waits for the trigger, then hands over all tasks within the drain budget. The node continues
@@ -77,7 +77,7 @@ impl Node {
     ///
     /// The trigger is any future, or [`signal::term_or_int()`](crate::signal::term_or_int). A
     /// second and a third signal shorten the drain; see [`Trigger`]. The command
-    /// [`NodeOrder::Drain`](crate::NodeOrder::Drain) from any node also triggers the drain.
+    /// [`NodeOrder::Drain`](crate::nodes::NodeOrder::Drain) from any node also triggers the drain.
     ///
     /// Dropping the future before the trigger fires has no effect. If you drop it later, the drain
     /// continues and you receive no report.
@@ -96,7 +96,7 @@ impl Node {
     /// [`Node::leave`]. `handover_admin::run` does all of that.
     pub async fn drain_on(&self, trigger: impl Trigger) -> DrainReport {
         let mut signals = trigger.signals().fuse();
-        let mut views = self.local().board.views();
+        let mut views = self.local().shared_state.views();
         // When the first signal came. A trigger that can fire no more is not one that has fired.
         let mut begun = tokio::select! {
             biased;
@@ -106,7 +106,7 @@ impl Node {
         let budget = self.local().drain_budget;
         let drained = async {
             let report = self.local().request(|reply| Command::Drain { budget, reply }).await;
-            report.unwrap_or_else(|_| self.local().board.report())
+            report.unwrap_or_else(|_| self.local().shared_state.report())
         };
         tokio::pin!(drained);
         // The second one, which is delivered twice as well.
@@ -126,7 +126,7 @@ impl Node {
                         }
                     };
                     if self.local().send(command).await.is_err() {
-                        return self.local().board.report();
+                        return self.local().shared_state.report();
                     }
                 }
             }
@@ -141,7 +141,7 @@ impl Node {
     ///
     /// Use it as in `axum::serve(..).with_graceful_shutdown(node.stop_accepting())`.
     pub fn stop_accepting(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
-        let mut views = self.local().board.views();
+        let mut views = self.local().shared_state.views();
         let delay = self.local().accept_delay;
         async move {
             let ended = match views.wait_for(|view| view.draining || view.closed).await {
@@ -178,7 +178,8 @@ impl Node {
         };
         self.local().running.join().await;
         // Only now is the report final.
-        let DrainReport { abandoned: mut lost, cut_protected, .. } = self.local().board.report();
+        let DrainReport { abandoned: mut lost, cut_protected, .. } =
+            self.local().shared_state.report();
         lost.extend(cut_protected);
         lost.sort_unstable();
         lost.dedup();
@@ -186,7 +187,8 @@ impl Node {
             return Err(LeaveError::Lost(lost));
         }
         // Another call of this may have been the first.
-        let goodbye = goodbye.or_else(|closed| self.local().board.goodbye().ok_or(closed))?;
+        let goodbye =
+            goodbye.or_else(|closed| self.local().shared_state.goodbye().ok_or(closed))?;
         if goodbye.acknowledged < goodbye.told {
             return Err(LeaveError::Unheard { heard: goodbye.acknowledged, told: goodbye.told });
         }
@@ -205,15 +207,15 @@ impl Node {
 
     /// A forwarder learns only after a run's end that its signals were read. Stopped before, it would count as lost work.
     async fn await_forwarders(&self) {
-        let board = &self.local().board;
-        for forwarder in board.registry.in_gossip(FORWARDER) {
-            let mut changes = board.registry.changes_of(&forwarder.name);
+        let shared_state = &self.local().shared_state;
+        for forwarder in shared_state.registry.in_gossip(FORWARDER) {
+            let mut changes = shared_state.registry.changes_of(&forwarder.name);
             let is_awaited = || {
-                let view = board.view();
+                let view = shared_state.view();
                 let runs = |it: Entry| it.state == TaskState::Running;
                 !view.draining
                     && !view.peers.iter().any(|peer| peer.takes_part())
-                    && board.registry.get(&forwarder.name).is_some_and(runs)
+                    && shared_state.registry.get(&forwarder.name).is_some_and(runs)
             };
             while is_awaited() && changes.next().await.is_ok() {}
         }

@@ -11,13 +11,14 @@ use tokio::time::sleep;
 
 use super::children::ChildError;
 use super::retried_children::Failures;
+use crate::Handle;
 use crate::error::{Error, Result};
+use crate::node::AnyTask;
 use crate::node::shared::error::OutputError;
 use crate::registry::TaskState;
 use crate::rules::ids::Name;
 use crate::task::inputs::{FanOut, Fingerprint};
 use crate::task::{ChildWait, Cx, Job, Wait};
-use crate::{AnyTask, Handle};
 
 /// A failed child is checked at this interval until its result arrives.
 const FAILED_CHILD_POLL_INTERVAL: Duration = Duration::from_secs(1);

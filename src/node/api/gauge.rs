@@ -21,7 +21,8 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
     let mut shown = BTreeMap::new();
     loop {
         sleep(COUNT_INTERVAL).await;
-        let Some(node) = node.upgrade().filter(|node| !node.local().board.view().closed) else {
+        let Some(node) = node.upgrade().filter(|node| !node.local().shared_state.view().closed)
+        else {
             return;
         };
         let Ok(Ok(counts)) = timeout(COUNT_TIMEOUT, node.backend().count()).await else { continue };
@@ -32,7 +33,7 @@ pub(in crate::node) async fn gauge(node: WeakNode) {
                     backlog: count.runs.saturating_sub(count.sleeping) as u64,
                     ..Stats::default()
                 };
-                node.local().board.samples.add(
+                node.local().shared_state.samples.add(
                     &count.kind,
                     minute_of(node.local().clock.wall_ms()),
                     stats,

@@ -23,12 +23,12 @@ use futures_core::Stream;
 pub use self::asks::Asking;
 pub use self::events::{Subscribing, Subscription, Update};
 pub use self::signals::Sending;
+use crate::messaging::{Body, Message};
 use crate::node::Node;
-use crate::node::backend::messages::Errand;
 use crate::node::backend::task::TaskRef;
+use crate::node::messaging::calls::SendKind;
 use crate::node::shared::error::HandleError;
-use crate::node::shared::mail::MailError;
-use crate::post::{Body, Message};
+use crate::node::shared::send::MailError;
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Progress;
 use crate::rules::claim::RunCommand;
@@ -341,7 +341,7 @@ impl<T: Job> Handle<T> {
         message: M,
     ) -> Result<R, MailError> {
         let (task, body) = (self.recipient()?, Body::new(message));
-        let sent = pin!(self.node.backend().send(task, Errand::Call, patience, body));
+        let sent = pin!(self.node.backend().send(task, SendKind::Call, patience, body));
         self.node.reporting_cycle(sent).await
     }
 }

@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 
 use crate::node::Handle;
 use crate::node::backend::{Backend, Inner};
-use crate::node::shared::board::View;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{NodeClosed, RunError};
 use crate::node::shared::event::Events;
 use crate::node::shared::local::LocalNode;
+use crate::node::shared::shared_state::View;
 use crate::node::shared::status::{PeerStatus, Status};
 use crate::registry::{Entry, Registry, Watch};
 use crate::rules::ids::{Name, SessionId};
@@ -67,12 +67,12 @@ impl Node {
     ///
     /// `None` means that *this node* does not know the name. The task may still exist, because
     /// gossip may not have delivered its record yet, especially to a node that is not ready. A task
-    /// found on this node's disk is reported as [`TaskState::Stored`](crate::TaskState::Stored)
+    /// found on this node's disk is reported as [`TaskState::Stored`](crate::tasks::TaskState::Stored)
     /// from startup until the node has received its peers' records. To make sure that a task runs,
     /// call [`Node::run`], which joins the task if it exists.
     ///
     /// With a store, or with eight or more nodes, a task that another node has started can be missing for
-    /// about 100 ms, and the job of a busy worker for 5 s. [`AnyTask::info`](crate::AnyTask::info) finds such a task.
+    /// about 100 ms, and the job of a busy worker for 5 s. [`AnyTask::info`](crate::tasks::AnyTask::info) finds such a task.
     ///
     /// A task that sleeps in the store, or has ended there, is found only while this node caches
     /// it. Nodes that share only Postgres do not see each other's tasks here.
@@ -92,10 +92,10 @@ impl Node {
     /// With a store, the start of a job on a busy worker may arrive with its end, or up to 5 s late.
     ///
     /// The buffer is bounded. A reader that falls behind receives
-    /// [`TaskEvent::Lagged`](crate::TaskEvent::Lagged) with a snapshot of the current entries. The
+    /// [`TaskEvent::Lagged`](crate::events::TaskEvent::Lagged) with a snapshot of the current entries. The
     /// stream ends when the node closes.
     pub fn watch(&self, prefix: impl Into<String>) -> Watch {
-        Watch::new(self.local().board.registry.clone(), prefix.into())
+        Watch::new(self.local().shared_state.registry.clone(), prefix.into())
     }
 
     /// Streams this node's future events.
@@ -103,7 +103,7 @@ impl Node {
     /// The first caller also receives the events since startup, such as damage found in the data
     /// directory. The buffer is bounded, and the stream ends when the node closes.
     pub fn events(&self) -> Events {
-        self.local().board.events()
+        self.local().shared_state.events()
     }
 }
 
@@ -122,13 +122,13 @@ impl Node {
 
     /// Returns this node's lifecycle state.
     pub fn state(&self) -> NodeState {
-        self.local().board.view().state
+        self.local().shared_state.view().state
     }
 
     /// Returns the last known status of the other nodes. The list includes peers that are gone;
     /// [`PeerStatus::gone`] marks them.
     pub fn peers(&self) -> Vec<PeerStatus> {
-        self.local().board.view().peers.to_vec()
+        self.local().shared_state.view().peers.to_vec()
     }
 
     /// Returns the address at which other nodes reach this node. An address that the node has chosen
@@ -163,7 +163,7 @@ impl Node {
     /// should not restart in that time. This method requires [`Seeds::Dns`](crate::Seeds::Dns) with
     /// a name that resolves to all nodes, ready or not, including this one.
     pub fn may_next_start(&self) -> bool {
-        let view = self.local().board.view();
+        let view = self.local().shared_state.view();
         // A node that is up waits for no further node, but for its check.
         let is_held_by_check = view.ready && view.is_unchecked;
         (view.serves() && view.votes) || (view.lacks_nodes && !view.is_over() && !is_held_by_check)
@@ -181,7 +181,7 @@ impl Node {
         let there = |view: &View| {
             view.ready && view.peers.iter().filter(|peer| peer.takes_part()).count() + 1 >= nodes
         };
-        let mut views = self.local().board.views();
+        let mut views = self.local().shared_state.views();
         if views.wait_for(|view| there(view) || view.is_over()).await.is_ok_and(|it| !it.is_over())
         {
             return Ok(());
@@ -266,7 +266,7 @@ impl Node {
     /// Like [`Node::events`], but streams only future events. The events since startup remain
     /// available to the first caller of [`Node::events`].
     pub fn later_events(&self) -> Events {
-        self.local().board.later_events()
+        self.local().shared_state.later_events()
     }
 
     /// Returns a reference that does not keep the node alive.
@@ -306,6 +306,6 @@ impl Node {
     }
 
     pub(crate) fn registry(&self) -> &Registry {
-        &self.local().board.registry
+        &self.local().shared_state.registry
     }
 }

@@ -83,11 +83,12 @@ impl Node {
 
     /// Returns the pauses and rates that this node obeys. Reads from memory.
     pub fn controls(&self) -> Controls {
-        Controls::clone(&self.local().board.controls.get())
+        Controls::clone(&self.local().shared_state.controls.get())
     }
 
     async fn control(&self, command: String, change: ControlChange) -> Result<(), ControlError> {
-        if !self.local().board.controls.get().has_capacity_for(&change) {
+        self.local().ensure_open()?;
+        if !self.local().shared_state.controls.get().has_capacity_for(&change) {
             return Err(ControlError::TooMany);
         }
         let apply = || {

@@ -37,7 +37,7 @@ impl<H> Failures<H> {
     }
 
     pub(super) fn add(&mut self, node: &Node, name: Name, index: usize, child: H) {
-        let registry = node.local().board.registry.clone();
+        let registry = node.local().shared_state.registry.clone();
         self.children.insert(index, child);
         self.retries.push(Box::pin(async move {
             // Only a change counts, because gossip may not show the failure yet.

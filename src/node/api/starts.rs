@@ -68,7 +68,7 @@ impl Node {
     ///
     /// While the task is queued, [`Handle::output`] waits and [`Handle::state`] returns `None`.
     /// [`Handle::cancel`] removes the task from the queue, and
-    /// [`AnyTask::why`](crate::AnyTask::why) explains what the task is waiting for.
+    /// [`AnyTask::why`](crate::tasks::AnyTask::why) explains what the task is waiting for.
     ///
     /// # Errors
     /// Returns [`RunError::NoQueue`] or [`RunError::QueueFull`], or an

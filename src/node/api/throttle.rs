@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::{Classify, Error, Result};
-use crate::node::shared::board::Board;
+use crate::node::shared::shared_state::SharedState;
 use crate::node::shared::throttled::{Group, MAX_ADMISSION_DELAY, Waiter};
 use crate::node::{Node, NodeClosed, WeakNode};
 use crate::rules::backoff::Backoff;
@@ -33,17 +33,17 @@ const ONLY_USER_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// Adds a call to those that wait for a key.
 fn join(node: &Node, key: &Name, rate: Rate, has_missed_turn: bool) -> oneshot::Receiver<Instant> {
-    let board = &node.local().board;
-    board.lanes.join(key, rate, has_missed_turn, || {
-        node.runtime().spawn(serve(node.downgrade(), board.clone(), key.clone()));
+    let shared_state = &node.local().shared_state;
+    shared_state.lanes.join(key, rate, has_missed_turn, || {
+        node.runtime().spawn(serve(node.downgrade(), shared_state.clone(), key.clone()));
     })
 }
 
 /// Reserves and grants turns until no call of the key waits.
-async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
+async fn serve(node: WeakNode, shared_state: Arc<SharedState>, key: Name) {
     let (mut controls, mut backoff, mut was_slow) =
-        (board.controls.subscribe(), RESERVE_BACKOFF, false);
-    while let Some((default, calls)) = board.lanes.demand(&key) {
+        (shared_state.controls.subscribe(), RESERVE_BACKOFF, false);
+    while let Some((default, calls)) = shared_state.lanes.demand(&key) {
         let current = controls.borrow_and_update().clone();
         let rate = current.rates.get(&key).copied().unwrap_or(default);
         let batch =
@@ -73,7 +73,7 @@ async fn serve(node: WeakNode, board: Arc<Board>, key: Name) {
             }
             let until = begun + offset + PERMIT_TTL;
             if Instant::now() < until && !controls.borrow().paused_keys.contains_key(&key) {
-                board.lanes.grant(&key, until);
+                shared_state.lanes.grant(&key, until);
             }
         }
     }
@@ -91,14 +91,14 @@ async fn reserve(
 /// Keeps a group's queued tasks from starting, while its waiting tasks would fill this node's slots.
 async fn hold_back(
     node: WeakNode,
-    board: Arc<Board>,
+    shared_state: Arc<SharedState>,
     group: Group,
     (awaited, default): (Name, Rate),
     slots: usize,
 ) {
     let (kind, key) = &group;
-    while let Some(tasks) = board.throttled.excess(&group, slots) {
-        let rate = board.controls.get().rates.get(&awaited).copied().unwrap_or(default);
+    while let Some(tasks) = shared_state.throttled.excess(&group, slots) {
+        let rate = shared_state.controls.get().rates.get(&awaited).copied().unwrap_or(default);
         // New tasks can start before the waiting ones have had their turns, so no turn goes unused.
         let backlog = rate.interval().saturating_mul(u32::try_from(tasks).unwrap_or(u32::MAX));
         let delay = (backlog / 2).clamp(SLOT_RELEASE_DELAY, MAX_ADMISSION_DELAY);
@@ -167,7 +167,7 @@ impl Cx {
         }
         let shared = self.shared();
         let is_only_user = !shared.account.lock().throttled_for(shared.clock.boot()).is_zero()
-            && !self.node()?.local().board.lanes.has_calls(&key);
+            && !self.node()?.local().shared_state.lanes.has_calls(&key);
         let release_delay = if is_only_user { ONLY_USER_RELEASE_DELAY } else { SLOT_RELEASE_DELAY };
         let _waiting = self.waiting(Wait::Rate(key.clone()));
         let _of_attempt = self.rate_waits.as_deref().map(RateWaits::begin);
@@ -222,9 +222,9 @@ impl Cx {
         let parts = self.node().map(|node| {
             let kind = node.local().kinds.get(&spec.kind);
             let has_deadline = kind.is_some_and(|kind| kind.settings.run_timeout.is_some());
-            (node.downgrade(), node.local().board.clone(), has_deadline)
+            (node.downgrade(), node.local().shared_state.clone(), has_deadline)
         });
-        let Ok((node, board, has_deadline)) = parts else { pending::<!>().await };
+        let Ok((node, shared_state, has_deadline)) = parts else { pending::<!>().await };
         let waiter = Waiter {
             task: &spec.name,
             kind: &spec.kind,
@@ -233,8 +233,8 @@ impl Cx {
             slots,
             has_deadline,
         };
-        let _counted = board.throttled.count(waiter, |group| {
-            let holding = hold_back(node, board.clone(), group, (key.clone(), rate), slots);
+        let _counted = shared_state.throttled.count(waiter, |group| {
+            let holding = hold_back(node, shared_state.clone(), group, (key.clone(), rate), slots);
             self.shared().handle.spawn(holding);
         });
         let _idle = self.waiting(Wait::IdleRate);

@@ -11,7 +11,7 @@ use super::bulk::AT_ONCE;
 use super::queue::unanswered;
 use super::retry::{Failure, FailureRecord, Found};
 use super::task::TaskRef;
-use super::{Backend, cluster};
+use super::{Backend, nodes};
 use crate::node::shared::command::Continuation;
 use crate::node::shared::error::{HandleError, RunError};
 use crate::registry::{Entry, TaskState};
@@ -76,12 +76,12 @@ impl dyn Backend {
     /// Returns false if the failure has no last state any more.
     async fn claim_to_cancel(&self, task: &TaskRef) -> Result<bool, HandleError> {
         let claimed = async {
-            if let Found::Failed(failure) = cluster::retry::failure(self, task).await?
+            if let Found::Failed(failure) = nodes::retry::failure(self, task).await?
                 && let Failure { header, state, record: FailureRecord::Gossip(entry), .. } =
                     *failure
             {
                 let last = header.zip(state);
-                cluster::retry::continue_run(task, &entry, last, Continuation::Cancel).await?;
+                nodes::retry::continue_run(task, &entry, last, Continuation::Cancel).await?;
             }
             Ok(())
         };

@@ -9,10 +9,10 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
-use super::ledger::StoreBackend;
-use super::messages::Wake;
+use super::Wake;
 use super::queue::QueueBackend;
 use super::store::StoreAccess;
+use super::store::StoreBackend;
 use super::task::TaskRef;
 use super::{Backend, Inspection, Operations, output};
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError, SignalError};
@@ -68,7 +68,7 @@ impl dyn Backend {
         self.call(Some(name), move |it| it.record(name, run))
     }
 
-    pub(super) fn describe<'a>(
+    pub(in crate::node) fn describe<'a>(
         &'a self,
         name: &'a Name,
         known: Option<Uuid>,
@@ -86,13 +86,13 @@ impl dyn Backend {
     }
 
     /// [`Operations::wake`]. A task that an import delays is still coming.
-    pub(super) async fn wake(&self, task: &TaskRef) -> Option<Wake> {
+    pub(in crate::node) async fn wake(&self, task: &TaskRef) -> Option<Wake> {
         let woken = self.call(None, |it| it.wake(task).map(Ok::<_, StoreError>).boxed());
         woken.await.unwrap_or(Some(Wake::Coming))
     }
 
     /// [`Operations::ended_record`]. An import does not wait for it: it continues in the store.
-    pub(super) fn ended_record<'a>(
+    pub(in crate::node) fn ended_record<'a>(
         &'a self,
         task: &'a TaskRef,
     ) -> Reply<'a, Option<Record>, OutputError> {
@@ -122,14 +122,14 @@ impl CallError for HandleError {
 
 pub(crate) struct ImportingBackend {
     pub(super) nodes: QueueBackend,
-    pub(super) ledger: StoreBackend,
+    pub(super) store: StoreBackend,
     /// Until this time, calls wait for a joining node to learn whether its peers have the store.
     pub(super) undecided_until: Instant,
 }
 
 impl Backend for ImportingBackend {
     fn without_waits(&self) -> &dyn Operations {
-        if self.import().stage().is_before_switch() { &self.nodes } else { &self.ledger }
+        if self.import().stage().is_before_switch() { &self.nodes } else { &self.store }
     }
 
     fn as_dyn(&self) -> &dyn Backend {
@@ -143,7 +143,7 @@ impl Backend for ImportingBackend {
 
 impl ImportingBackend {
     pub(super) fn import(&self) -> &Import {
-        &self.ledger.0.client.import
+        &self.store.0.client.import
     }
 
     async fn until_decided(&self) {
@@ -167,9 +167,9 @@ impl ImportingBackend {
             if let Some(name) = name {
                 self.until_row(name).await;
             }
-            (self.ledger.without_waits(), None)
+            (self.store.without_waits(), None)
         };
-        yielding(pin!(timeout(self.ledger.node().call_timeout, waiting))).await.map_err(|_| {
+        yielding(pin!(timeout(self.store.node().call_timeout, waiting))).await.map_err(|_| {
             StoreError::new("the cluster is importing its tasks into the store: see `handover status`, and try again")
         })
     }
@@ -184,7 +184,7 @@ impl ImportingBackend {
 
     async fn lacks_row(&self, name: &Name) -> bool {
         let is_due = |it: &Entry| it.state.is_ended() && !it.in_store && !it.expired;
-        let StoreAccess { node, client } = &self.ledger.0;
+        let StoreAccess { node, client } = &self.store.0;
         let Some(Entry { name, run, .. }) = node.registry().get(name).filter(is_due) else {
             return false;
         };
@@ -192,7 +192,7 @@ impl ImportingBackend {
         let kind = node.read(move |it| it.machine().kind_of(&name, run).cloned()).await;
         let is_imported = |row: Summary| row.status.is_ended() || row.run > run.uuid;
         !row.is_some_and(is_imported)
-            && kind.ok().flatten().is_some_and(|it| self.ledger.0.takes(&it))
+            && kind.ok().flatten().is_some_and(|it| self.store.0.takes(&it))
     }
 
     /// As [`Self::begin`], and also waits until the row has the earlier signals and their keys.
@@ -202,10 +202,10 @@ impl ImportingBackend {
     ) -> Result<(&dyn Operations, Option<NodesCall<'_>>), SignalError> {
         let (backend, call) = self.begin(Some(name)).await.map_err(|_| SignalError::TimedOut)?;
         if call.is_none() && self.import().stage().is_importing() {
-            let row = self.ledger.0.client.describe(name).await.map_err(HandleError::refused)?;
+            let row = self.store.0.client.describe(name).await.map_err(HandleError::refused)?;
             let run = row.map(|it| it.run);
             while self.import().stage().is_importing()
-                && self.ledger.node().board.has_signals_of(name, run)
+                && self.store.node().shared_state.has_signals_of(name, run)
             {
                 sleep(IMPORTED_POLL_INTERVAL).await;
             }
@@ -215,7 +215,7 @@ impl ImportingBackend {
 
     async fn ended_record(&self, task: &TaskRef) -> Result<Option<Record>, OutputError> {
         self.until_decided().await;
-        let mut views = self.ledger.node().board.views();
+        let mut views = self.store.node().shared_state.views();
         // The wait may last for days, and the run can leave gossip after the switch.
         while let stage = self.import().stage()
             && stage.is_before_switch()
@@ -233,6 +233,6 @@ impl ImportingBackend {
                 _ = views.wait_for(|view| view.closed) => return Err(NodeClosed.into()),
             }
         }
-        self.ledger.ended_record(task).await
+        self.store.ended_record(task).await
     }
 }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::task::TaskRef;
-use super::{Backend, cluster, inbox};
+use super::{Backend, inbox, nodes};
 use crate::inspect::{TaskInfo, Trouble};
-use crate::node::shared::error::{HandleError, NodeClosed, RunError};
+use crate::node::shared::error::{HandleError, RunError};
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::unlinked::Unlinked;
 use crate::registry::{Entry, TaskState};
@@ -80,17 +80,17 @@ pub(crate) trait Inspection: Backend {
         info: &TaskInfo,
         _has_record: bool,
     ) -> Result<Option<Bytes>, HandleError> {
-        cluster::inspect::state(task, info).await
+        nodes::inspect::state(task, info).await
     }
 
     /// The header of the last checkpoint of a task that has no loop.
     async fn last_header(&self, task: &TaskRef, info: &TaskInfo) -> Option<Header> {
-        cluster::inspect::last_header(task, info).await
+        nodes::inspect::last_header(task, info).await
     }
 
     /// The record of a flow that has ended, unless only its node has it.
     async fn flow_record(&self, info: &TaskInfo) -> Option<FlowRecord> {
-        cluster::inspect::flow_record(self.node(), info).await
+        nodes::inspect::flow_record(self.node(), info).await
     }
 
     /// The commands of a run, if the nodes do not log them.
@@ -100,7 +100,7 @@ pub(crate) trait Inspection: Backend {
 
     /// The whole cluster's numbers for the charts, in periods of `minutes` from the minute `first`.
     async fn samples(&self, first: u32, minutes: u32) -> Result<Sampled, RunError> {
-        let samples = cluster::inspect::samples(self.node(), first, minutes).await?;
+        let samples = nodes::inspect::samples(self.node(), first, minutes).await?;
         Ok(Sampled { samples, from_store: false })
     }
 

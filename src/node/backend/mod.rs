@@ -5,27 +5,21 @@
 //!
 //! | the node has | backend | a pause of one task | a pause of a kind or a key |
 //! |---|---|---|---|
-//! | a store | `ledger/` | `ledger/commands.rs` | `change_controls` in `ledger/mod.rs` |
-//! | `NodeBuilder::queue` | `queue/` | as in `cluster/` | as in `cluster/` |
-//! | neither | `cluster/` | `cluster/commands.rs` | `cluster/pauses.rs` |
+//! | a store | `store/` | `store/commands.rs` | `change_controls` in `store/mod.rs` |
+//! | `NodeBuilder::queue` | `queue/` | as in `nodes/` | as in `nodes/` |
+//! | neither | `nodes/` | `nodes/commands.rs` | `nodes/pauses.rs` |
 //!
 //! Each backend implements [`Operations`] and [`Inspection`]. `importing.rs` routes the calls while a
 //! cluster moves to a store. The other files hold the steps that all backends share, as methods of
 //! `dyn Backend`.
 
 pub(super) mod bulk;
-pub(super) mod casts;
-mod cluster;
 mod family;
-pub(super) mod feed;
 mod importing;
 pub(super) mod inbox;
 mod inspection;
 pub(super) mod joins;
-mod ledger;
-pub(crate) mod life;
-pub(super) mod messages;
-mod newer_build;
+mod nodes;
 mod output;
 pub(super) mod queue;
 pub(super) mod retry;
@@ -45,23 +39,24 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use self::cluster::ClusterBackend;
 use self::importing::ImportingBackend;
 pub(crate) use self::inspection::{Committed, Inspection, Sampled};
-use self::ledger::{Sleepers, StoreBackend};
-use self::messages::Wake;
+use self::nodes::NodesBackend;
 use self::queue::QueueBackend;
 use self::retry::{Failure, Found};
 use self::starts::NewRun;
 use self::store::StoreAccess;
+use self::store::{Sleepers, StoreBackend};
 use self::task::TaskRef;
 use crate::inspect::bulk::Pass;
 use crate::inspect::{BulkCommand, BulkProgress};
+use crate::node::messaging::feed::Feeds;
 use crate::node::shared::error::{
     ControlError, HandleError, NodeClosed, OutputError, RunError, SignalError,
 };
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::records::is_in_ledger;
+use crate::node::shared::records::is_listed_by_store;
+use crate::node::shared::unlinked::Unlinked;
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Header;
 use crate::rules::claim::{RunCommand, Spec};
@@ -79,7 +74,7 @@ use crate::task::Cx;
 pub(crate) struct Inner {
     pub(crate) local: Arc<LocalNode>,
     backend: Box<dyn Backend>,
-    feeds: feed::Feeds,
+    pub(super) feeds: Feeds,
     joins: joins::Joins,
 }
 
@@ -94,19 +89,19 @@ impl Inner {
         let store = store.map(|client| StoreAccess { node: local.clone(), client });
         let backend: Box<dyn Backend> = match (store, QueueBackend::new(&local)) {
             (Some(store), Some(nodes)) => {
-                let (ledger, undecided_until) = (StoreBackend(store), local.started + joins_within);
-                Box::new(ImportingBackend { nodes, ledger, undecided_until })
+                let (store, undecided_until) = (StoreBackend(store), local.started + joins_within);
+                Box::new(ImportingBackend { nodes, store, undecided_until })
             }
             (Some(store), None) => Box::new(StoreBackend(store)),
             (None, Some(queue)) if queue.is_registered() => Box::new(queue),
-            (None, _) => Box::new(ClusterBackend(local.clone())),
+            (None, _) => Box::new(NodesBackend(local.clone())),
         };
-        Self { local, backend, feeds: feed::Feeds::default(), joins: joins::Joins::default() }
+        Self { local, backend, feeds: Feeds::default(), joins: joins::Joins::default() }
     }
 
     pub(crate) fn backend(&self) -> &dyn Backend {
         match self.importing() {
-            Some(it) if it.import().stage() == ImportStage::Done => &it.ledger,
+            Some(it) if it.import().stage() == ImportStage::Done => &it.store,
             _ => &*self.backend,
         }
     }
@@ -129,12 +124,12 @@ impl Inner {
     /// Checks the sleepers in the store against this build, until the node ends. The future does not
     /// keep the node alive.
     pub(crate) fn check_sleepers(&self) -> impl Future<Output = Option<()>> + use<> {
-        OptionFuture::from(self.importing().map(|it| Sleepers::new(&it.ledger).run()))
+        OptionFuture::from(self.importing().map(|it| Sleepers::new(&it.store).run()))
     }
 
     /// Completes when an import enters its next stage. The future does not keep the node alive.
     fn next_import_stage(&self) -> impl Future<Output = ()> + use<> {
-        let before = self.importing().map(|it| (it.ledger.0.client.clone(), it.import().stage()));
+        let before = self.importing().map(|it| (it.store.0.client.clone(), it.import().stage()));
         async move {
             let Some((client, before)) = before else { return std::future::pending().await };
             client.import.until(|stage| stage != before).await;
@@ -145,6 +140,18 @@ impl Inner {
     pub(crate) fn of(cx: &Cx) -> Result<Arc<Self>, NodeClosed> {
         cx.host().and_then(|host| host.downcast().ok()).ok_or(NodeClosed)
     }
+}
+
+/// The answer to [`Operations::wake`].
+pub(crate) enum Wake {
+    /// A node will have the task without an operator's help.
+    Coming,
+    /// The task has ended, or waits for a command.
+    Never,
+    /// The store does not know the task.
+    Unknown,
+    /// A node has the task, and this node has no link to it.
+    Unlinked(Unlinked),
 }
 
 /// Hides where runs are recorded. A task is *inactive* while no node has it: it is queued, sleeps in
@@ -194,7 +201,7 @@ pub(crate) trait Operations: Inspection {
 
     /// Starts a run now, or joins the name's run. With `again`, an ended run is replaced.
     async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
-        cluster::start(self.node(), spec, again).await
+        nodes::start(self.node(), spec, again).await
     }
 
     /// Adds a run to the queue, or joins the name's run. Returns that run and its kind.
@@ -245,7 +252,7 @@ pub(crate) trait Operations: Inspection {
 
     /// Pauses, resumes or cancels one task.
     async fn command(&self, task: &TaskRef, command: RunCommand) -> Result<(), HandleError> {
-        cluster::commands::command(self.as_dyn(), task, command).await
+        nodes::commands::command(self.as_dyn(), task, command).await
     }
 
     /// Cancels an inactive run, for the defaults of [`Self::command`] and [`Self::command_all`].
@@ -256,7 +263,7 @@ pub(crate) trait Operations: Inspection {
 
     /// Finds the failure that a retry would continue from. Changes nothing.
     async fn failure(&self, task: &TaskRef) -> Result<Found, HandleError> {
-        cluster::retry::failure(self.as_dyn(), task).await
+        nodes::retry::failure(self.as_dyn(), task).await
     }
 
     /// Continues one failed run, from its last state or else from `rewound`.
@@ -276,7 +283,7 @@ pub(crate) trait Operations: Inspection {
 
     /// Marks a run's failure as one that needs no operator.
     async fn dismiss(&self, task: &TaskRef) -> Result<(), HandleError> {
-        cluster::dismiss::dismiss(self.as_dyn(), task).await
+        nodes::dismiss::dismiss(self.as_dyn(), task).await
     }
 
     /// Fails if the task cannot be moved because of where it waits.
@@ -332,7 +339,7 @@ pub(crate) trait Operations: Inspection {
 
     /// Pauses or resumes a kind or a key, or sets a rate (Rule 34).
     async fn change_controls(&self, change: ControlChange) -> Result<(), ControlError> {
-        cluster::pauses::change_controls(self.node(), change).await
+        nodes::pauses::change_controls(self.node(), change).await
     }
 
     // These need no record, so callers use `Backend::without_waits`.
@@ -341,7 +348,7 @@ pub(crate) trait Operations: Inspection {
     /// no answer came.
     async fn reserve(&self, key: &Name, rate: Rate, wanted: u32) -> Option<(Permits, Instant)> {
         let sent = Instant::now();
-        Some((cluster::pauses::reserve(self.node(), key, rate, wanted).await?, sent))
+        Some((nodes::pauses::reserve(self.node(), key, rate, wanted).await?, sent))
     }
 
     /// Keeps the queued tasks of a kind with a key from starting for a while. Ignores a failure,
@@ -384,6 +391,6 @@ impl dyn Backend {
 
     /// Whether [`Inspection::list`] has this task too, so that the entry would be a second mention.
     pub(crate) fn lists(&self, entry: &Entry) -> bool {
-        self.has_row(entry) && is_in_ledger(entry)
+        self.has_row(entry) && is_listed_by_store(entry)
     }
 }

@@ -31,7 +31,7 @@ impl dyn Backend {
 
 async fn output(backend: &dyn Backend, task: &TaskRef) -> Result<Bytes, OutputError> {
     if task.may_be_on_a_disk() || task.state() == Some(TaskState::Stored) {
-        let _ = task.node.board.views().wait_for(|view| !view.resuming || view.closed).await;
+        let _ = task.node.shared_state.views().wait_for(|view| !view.resuming || view.closed).await;
     }
     if let Some(record) = backend.ended_record(task).await? {
         return stored_output(task, record);

@@ -14,7 +14,6 @@ use crate::registry::TaskState;
 use crate::rules::claim::{RunContext, Spec};
 use crate::rules::family::{self, Bond};
 use crate::rules::ids::{Kind, Name, RunId};
-use crate::rules::limits;
 use crate::rules::nodes::Nodes;
 use crate::store::Enqueue;
 use crate::task::codec::{self, Limits};

@@ -16,7 +16,7 @@ use crate::node::wire::{Answer, Query};
 use crate::registry::{Entry, TaskState};
 use crate::rules::branch::Header;
 use crate::rules::ids::{InvalidName, Kind, Name, RunId};
-use crate::rules::io::CallError;
+use crate::rules::interface::CallError;
 use crate::store::Summary;
 use crate::task::unpack_last;
 
@@ -74,7 +74,7 @@ impl TaskRef {
     }
 
     /// A run that waits in the store or the queue.
-    pub(super) fn stored(node: &Arc<LocalNode>, name: Name, run: Uuid) -> Self {
+    pub(in crate::node) fn stored(node: &Arc<LocalNode>, name: Name, run: Uuid) -> Self {
         Self { stored: Some(run), ..Self::named(node, name) }
     }
 
@@ -101,12 +101,12 @@ impl TaskRef {
     }
 
     /// The id of the run in the store or the queue.
-    pub(super) fn uuid(&self) -> Option<Uuid> {
+    pub(in crate::node) fn uuid(&self) -> Option<Uuid> {
         self.stored.or(self.run.map(|run| run.uuid))
     }
 
     /// Whether the caller means this run.
-    pub(super) fn means(&self, run: Uuid) -> bool {
+    pub(in crate::node) fn means(&self, run: Uuid) -> bool {
         self.uuid().is_none_or(|own| own == run)
     }
 
@@ -122,13 +122,13 @@ impl TaskRef {
     }
 
     /// The entry of the run, if a node has the run now.
-    pub(super) fn active(&self) -> Option<Entry> {
+    pub(in crate::node) fn active(&self) -> Option<Entry> {
         self.node.registry().get(&self.name).filter(|it| self.means(it.run.uuid) && it.is_active())
     }
 
     /// Whether the name has no live run here, and a data directory may still have one (Rule 14).
     pub(crate) fn may_be_on_a_disk(&self) -> bool {
-        self.node.board.view().resuming && self.entry().is_none_or(|it| it.state.is_ended())
+        self.node.shared_state.view().resuming && self.entry().is_none_or(|it| it.state.is_ended())
     }
 
     /// Waits until a command can find such a run. Fails at once while a node is missing, and names it.

@@ -17,7 +17,7 @@ use crate::registry::{Entry, TaskEvent};
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Action, Event, Notice, Origin};
+use crate::rules::interface::{Action, Event, Notice, Origin};
 use crate::rules::machine::OwnTask;
 use crate::rules::message::Message;
 use crate::task::{Launch, Past, Permit};
@@ -52,7 +52,7 @@ impl Control {
         for name in given_up {
             self.runner.release_slot(&name);
             if !self.machine.own_task(&name).is_some_and(|own| own.claim().phase.holds_name()) {
-                self.board.tasks.run_ended(&name, false);
+                self.shared_state.tasks.run_ended(&name, false);
             }
         }
     }
@@ -204,10 +204,12 @@ impl Control {
                 let write = Write::Archive { changes, wall_ms: self.clock.wall_ms() };
                 self.write_to_store(write, Written::Archive { number });
             }
-            Action::QuietRunRetired(tombstone) => self.board.registry.ran_quietly(*tombstone),
-            Action::TombstonesRemoved { names } => self.board.registry.unarchived(names),
-            Action::SetMajority(has_majority) => self.board.set_majority(has_majority),
-            Action::SetResuming(resuming) => self.board.update(|view| {
+            Action::QuietRunRetired(tombstone) => {
+                self.shared_state.registry.ran_quietly(*tombstone);
+            }
+            Action::TombstonesRemoved { names } => self.shared_state.registry.unarchived(names),
+            Action::SetMajority(has_majority) => self.shared_state.set_majority(has_majority),
+            Action::SetResuming(resuming) => self.shared_state.update(|view| {
                 tracing::debug!(target: "handover::node", resuming, "runs on data directories");
                 view.set_resuming(resuming);
                 true
@@ -217,7 +219,7 @@ impl Control {
                 let in_store = self.may_have_row(&name, run);
                 let found =
                     Entry { in_store, ..Entry::found(&self.me, &self.revision, name, run, epoch) };
-                self.board.registry.found(found);
+                self.shared_state.registry.found(found);
                 if let Some(header) = best {
                     self.note_progress(&header);
                 }
@@ -244,7 +246,7 @@ impl Control {
             Action::Left { acknowledged, notified: told } => {
                 self.close_drain_report();
                 let goodbye = Goodbye { acknowledged, told };
-                self.board.left(goodbye);
+                self.shared_state.left(goodbye);
                 for reply in self.shutdown.goodbye.drain(..) {
                     let _ = reply.send(Ok(goodbye));
                 }
@@ -337,26 +339,21 @@ impl Control {
             self.telemetry.tally.paused(name);
         }
         if claim.is_some_and(|claim| claim.session != self.me) {
-            let before = self.board.registry.get(name).and_then(|entry| entry.ran_on);
+            let before = self.shared_state.registry.get(name).and_then(|entry| entry.ran_on);
             self.telemetry.tally.owned(self.clock.boot(), name, claim, before.as_ref());
         }
         if claim.is_some_and(|claim| claim.session == self.me && claim.phase.is_terminal()) {
-            self.board.tasks.run_ended(name, true);
+            self.shared_state.tasks.run_ended(name, true);
         }
-        if let Some(claim) = claim.filter(|claim| claim.phase.is_active_owner()) {
-            self.board.tasks.note_owner(name, &claim.session);
-        }
-        self.board.registry.set(name, claim, revision);
+        self.shared_state.registry.set(name, claim, revision);
     }
 
-    /// Tells the offices which peers' records have arrived, and which peers have no newer build.
-    pub(crate) fn tell_offices_of_peers(&self) {
-        let known = self.machine.members().iter().filter(|(_, peer)| peer.has_record());
-        self.board.offices.set_peers_with_record(known.map(|(peer, _)| peer.clone()).collect());
-        self.board
-            .tasks
-            .context()
-            .set_peers_without_newer_build(self.machine.peers_without_newer_build());
+    /// Tells the routers which peers' records have arrived, and which peers have no newer build.
+    pub(crate) fn tell_routers_of_peers(&self) {
+        let (context, members) = (self.shared_state.tasks.context(), self.machine.members());
+        let known = members.iter().filter(|(_, peer)| peer.has_record());
+        context.set_peers_with_record(known.map(|(session, _)| session.clone()).collect());
+        context.set_peers_without_newer_build(self.machine.peers_without_newer_build());
     }
 
     /// Remembers how far a task is, for those who ask while it does not run.
@@ -369,7 +366,7 @@ impl Control {
         if known.is_none_or(|old| *old != new && (old.0 < new.0 || old.1.done <= new.1.done)) {
             self.checkpoints.progress.insert(header.name.clone(), new);
             let (name, progress) = (header.name.clone(), progress.clone());
-            self.board.registry.report(&header.name, TaskEvent::Progress { name, progress });
+            self.shared_state.registry.report(&header.name, TaskEvent::Progress { name, progress });
         }
     }
 }

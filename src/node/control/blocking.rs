@@ -8,7 +8,7 @@ use crate::node::control::{Control, GAUGE_INTERVAL};
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::metrics;
 use crate::rules::ids::Name;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::task::Blocking;
 
 /// Code that blocks its thread for this long is reported.
@@ -73,7 +73,7 @@ impl Control {
                 } else {
                     tracing::warn!(target: "handover::task", ?name, "code of {name:?} has run for {lasts:?} without an `await`: it cannot be stopped, and blocks a thread that other tasks need. Move such work to `Cx::blocking`, or await `yield_now` regularly");
                 }
-                self.board.tell(NodeEvent::Blocking { name: name.clone(), lasts });
+                self.shared_state.tell(NodeEvent::Blocking { name: name.clone(), lasts });
             }
         }
         self.runtime.told.retain(|name| self.machine.own_task(name).is_some());
@@ -94,7 +94,7 @@ impl Control {
         self.show_state(self.machine.state());
         if !is_blocked {
             tracing::info!(target: "handover::node", session = %self.me, "the tasks' runtime is no longer blocked");
-            return self.board.tell(NodeEvent::RuntimeUnblocked);
+            return self.shared_state.tell(NodeEvent::RuntimeUnblocked);
         }
         let lasts = self.silence_floor;
         let names = match by.as_slice() {
@@ -113,6 +113,6 @@ impl Control {
             }
         };
         tracing::error!(target: "handover::node", session = %self.me, "nothing has run for {lasts:?} on the runtime that this node's tasks share: its threads are in code of {names} that does not `await`. All tasks of this node are stalled; {next}");
-        self.board.tell(NodeEvent::RuntimeBlocked { by, lasts });
+        self.shared_state.tell(NodeEvent::RuntimeBlocked { by, lasts });
     }
 }

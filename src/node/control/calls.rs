@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 use crate::rules::ids::RunId;
-use crate::rules::io::CallError;
+use crate::rules::interface::CallError;
 
 pub(super) type Caller = oneshot::Sender<Result<RunId, CallError>>;
 

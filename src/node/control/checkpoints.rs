@@ -11,13 +11,13 @@ use super::pending::{Pending, Written};
 use crate::checkpoint::{
     self as store, Damage, QueueFull, Reply, Request, StoreError, StoreWorker,
 };
+use crate::messaging::Batch;
 use crate::msgpack;
 use crate::node::shared::event::NodeEvent;
 use crate::node::wire::Answer;
-use crate::post::Batch;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::ids::{Name, RunId};
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::task::unpack_last;
 
 /// Reads that wait for the store: a node that takes over all names there can be has one for each.

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Control;
 use crate::node::shared::event::NodeEvent;
 use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::record::NodeState;
 use crate::rules::seeds::{Founding, SeedAnswer};
 use crate::rules::time::Time;

@@ -16,7 +16,9 @@ use uuid::Uuid;
 #[cfg(feature = "redb")]
 use crate::checkpoint::DurableStore;
 use crate::checkpoint::directory::{DataDirectory, Inheritance, Member};
-use crate::checkpoint::{Answer, CheckpointStore, Execution, Limits, MemoryStore, StoreWorker};
+use crate::checkpoint::{
+    Answer, CheckpointStore, Execution, Limits, MemoryCheckpoints, StoreWorker,
+};
 use crate::gossip::GENERATION_SKEW;
 use crate::node::control::pending::Pending;
 use crate::node::shared::error::StartError;
@@ -275,7 +277,7 @@ pub(crate) async fn open(
     }
     #[cfg(not(feature = "redb"))]
     let _ = (path, cluster, me);
-    let store = Arc::new(MemoryStore::default());
+    let store = Arc::new(MemoryCheckpoints::default());
     Ok(assemble(store, None, Inheritance::default(), Vec::new(), wall_ms, executor))
 }
 
@@ -342,7 +344,7 @@ fn assemble(
         (Some(_), Executor::Simulated(took)) => Execution::Simulated(took),
         (Some(_), _) => Execution::Blocking(Handle::current()),
     };
-    store.reduce_with(crate::post::attachment::reduce);
+    store.reduce_with(crate::messaging::attachment::reduce);
     let (worker, replies) = StoreWorker::new(store.clone(), execution, Limits::default());
     let (generation, not_before) = (generation(&inheritance, wall_ms), inheritance.generation);
     let mut offers = offers;

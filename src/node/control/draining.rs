@@ -11,7 +11,7 @@ use crate::node::shared::drain::DrainReport;
 use crate::node::shared::timings::{FORCED_RELEASE_TIMEOUT, RELEASE_TIMEOUT};
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Name, NodeId};
-use crate::rules::io::CutStep;
+use crate::rules::interface::CutStep;
 use crate::rules::time::Time;
 use crate::signal::Signal;
 
@@ -27,7 +27,7 @@ enum Fate {
 
 /// Who keeps what a drained node had.
 #[derive(Clone, Debug)]
-pub(crate) struct Whereabouts {
+pub(crate) struct Successors {
     /// The released names whose last state no other node has received.
     pub(crate) unsaved: BTreeSet<Name>,
     /// The names whose last commit its own disk has.
@@ -205,7 +205,7 @@ impl Draining {
         &mut self,
         now: Time,
         own: &BTreeMap<Name, Claim>,
-        whereabouts: &Whereabouts,
+        whereabouts: &Successors,
         abort: Option<Signal>,
     ) -> &DrainReport {
         self.report.insert(DrainReport {
@@ -223,7 +223,7 @@ impl Draining {
     pub(crate) fn close(
         &mut self,
         own: &BTreeMap<Name, Claim>,
-        whereabouts: &Whereabouts,
+        whereabouts: &Successors,
     ) -> Option<&DrainReport> {
         let still_abandoned = self.count_fates(own, whereabouts).abandoned;
         let is_abandoned = |name: &Name| still_abandoned.binary_search(name).is_ok();
@@ -243,7 +243,7 @@ impl Draining {
     fn count_fates(
         &self,
         own: &BTreeMap<Name, Claim>,
-        Whereabouts { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Whereabouts,
+        Successors { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed }: &Successors,
     ) -> DrainReport {
         let mut report = DrainReport::default();
         let mut abandoned = failed.clone();
@@ -343,10 +343,10 @@ mod tests {
         of.iter().map(|node| NodeId::new(node).unwrap())
     }
 
-    fn kept(on_disk: bool, linked: &[&str]) -> Whereabouts {
+    fn kept(on_disk: bool, linked: &[&str]) -> Successors {
         let stored = on_disk.then(|| name("t")).into_iter().collect();
         let (elsewhere, unrunnable) = (BTreeMap::new(), BTreeSet::new());
-        Whereabouts {
+        Successors {
             unsaved: BTreeSet::new(),
             stored,
             in_store: BTreeSet::new(),
@@ -370,7 +370,7 @@ mod tests {
     fn report(
         draining: &mut Draining,
         own: &BTreeMap<Name, Claim>,
-        by: &Whereabouts,
+        by: &Successors,
     ) -> DrainReport {
         draining.finish(Time::from_micros(1), own, by, None).clone()
     }
@@ -392,7 +392,7 @@ mod tests {
     fn what_its_new_node_cannot_run_counts_as_parked() {
         for (parked, expected) in [(false, (1, 0)), (true, (0, 1))] {
             let elsewhere = BTreeMap::from([(name("t"), parked)]);
-            let whereabouts = Whereabouts { elsewhere, ..kept(false, &["b"]) };
+            let whereabouts = Successors { elsewhere, ..kept(false, &["b"]) };
             let mut draining = draining();
             draining.moved(&name("t"));
             let report = report(&mut draining, &BTreeMap::new(), &whereabouts);
@@ -423,7 +423,7 @@ mod tests {
     #[test]
     fn what_was_released_and_no_other_node_can_run_counts_as_parked() {
         let whereabouts =
-            Whereabouts { unrunnable: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
+            Successors { unrunnable: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
         let mut draining = draining();
         draining.released(&name("t"), 2);
         let report = report(&mut draining, &own(Phase::Released, &["b"]), &whereabouts);
@@ -433,7 +433,7 @@ mod tests {
     #[test]
     fn what_was_released_and_has_been_taken_is_not_abandoned() {
         let elsewhere = BTreeMap::from([(name("t"), false)]);
-        let whereabouts = Whereabouts { elsewhere, ..kept(false, &[]) };
+        let whereabouts = Successors { elsewhere, ..kept(false, &[]) };
         let mut draining = draining();
         draining.released(&name("t"), 0);
         let report = report(&mut draining, &own(Phase::Released, &[]), &whereabouts);
@@ -442,9 +442,9 @@ mod tests {
 
     #[test]
     fn released_task_whose_last_state_no_peer_has_is_abandoned() {
-        let unsaved = Whereabouts { unsaved: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
+        let unsaved = Successors { unsaved: BTreeSet::from([name("t")]), ..kept(false, &["b"]) };
         let taken =
-            Whereabouts { elsewhere: BTreeMap::from([(name("t"), false)]), ..unsaved.clone() };
+            Successors { elsewhere: BTreeMap::from([(name("t"), false)]), ..unsaved.clone() };
         let mut unacknowledged = own(Phase::Released, &[]);
         unacknowledged.values_mut().for_each(|claim| claim.checkpointed = false);
         for (own, whereabouts) in [
@@ -470,7 +470,7 @@ mod tests {
     fn disk_does_not_save_a_state_that_remaining_peers_have_missed() {
         for (peers, code) in [(&["b"][..], 75), (&[], 0)] {
             let whereabouts =
-                Whereabouts { unsaved: BTreeSet::from([name("t")]), ..kept(true, peers) };
+                Successors { unsaved: BTreeSet::from([name("t")]), ..kept(true, peers) };
             let mut draining = draining();
             assert!(draining.is_overdue(draining.deadline()));
             draining.released(&name("t"), 0);

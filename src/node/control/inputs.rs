@@ -13,7 +13,7 @@ use crate::gossip::GossipEvent;
 use crate::link::LinkEvent;
 use crate::node::shared::command::Command;
 use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::time::Time;
 
 /// The messages of peers that one turn takes. Heartbeats are sent and received only between turns.

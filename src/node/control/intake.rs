@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Control;
-use super::pending::Whom;
+use super::pending::Questioner;
 use super::queries::Asker;
 use super::telemetry::conflicts::Conflict;
 use crate::gossip::{GossipEvent, Table};
@@ -15,7 +15,7 @@ use crate::node::wire::salvage::salvage;
 use crate::node::wire::{Answer, Wire};
 use crate::rules::branch::Header;
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::{Event, Gone};
+use crate::rules::interface::{Event, Gone};
 use crate::rules::machine::OwnTask;
 use crate::rules::message::Message;
 use crate::rules::names;
@@ -75,7 +75,7 @@ impl Control {
                 self.peers.advertised(&of, record.address);
                 self.review_address(self.clock.boot());
                 self.feed(Event::PeerRecord { of: of.clone(), record: *record });
-                self.tell_offices_of_peers();
+                self.tell_routers_of_peers();
                 self.send_settings(&of);
                 self.keep_linked(&of);
             }
@@ -135,7 +135,7 @@ impl Control {
 
     pub(crate) fn on_gossip_ended(&mut self, reason: String, restarted: bool) {
         if restarted {
-            self.board.tell(NodeEvent::GossipRestarted { why: reason });
+            self.shared_state.tell(NodeEvent::GossipRestarted { why: reason });
         } else if !std::mem::replace(&mut self.mute, true) && self.shutdown.ending.is_none() {
             self.warn(format!(
                 "gossip has stopped permanently ({reason}): this node will be declared dead; restart it"
@@ -165,11 +165,11 @@ impl Control {
             LinkEvent::Up { session, address } => {
                 if self.peers.has_lost_link(&session) {
                     self.doubt_claims_of(&session);
-                    self.board.relinked();
-                    self.board.offices.report_casts_in_doubt(&session);
+                    self.shared_state.relinked();
+                    self.shared_state.routers.report_casts_in_doubt(&session);
                 }
                 self.peers.link_up(&session, address);
-                self.inspection.chronicle.linked(&session);
+                self.inspection.history.linked(&session);
                 self.peers.rerouted = true;
                 self.tell_conflicts(self.clock.boot());
                 self.feed(Event::LinkUp { with: session.clone() });
@@ -228,7 +228,7 @@ impl Control {
                 };
                 self.feed(Event::Message { from, message: *message });
                 // A task may have woken and slept again before gossip has shown it here.
-                retired.iter().for_each(|name| self.board.registry.touch(name));
+                retired.iter().for_each(|name| self.shared_state.registry.touch(name));
             }
             Some(Wire::Names(scope, message)) => self.on_names_message(from, scope, message),
             Some(Wire::RelayedNames { from: writer, to, scope, message }) => {
@@ -244,7 +244,9 @@ impl Control {
                     self.send_about_names([&to], &frame);
                 }
             }
-            Some(Wire::Query { id, query }) => self.answer(query, Whom::There { to: from, id }),
+            Some(Wire::Query { id, query }) => {
+                self.answer(query, Questioner::There { to: from, id });
+            }
             Some(Wire::Answer { id, answer }) => self.on_answer(&from, id, answer),
             Some(Wire::Conflict { number, oldest, name, kept, overlap }) => {
                 let conflict = Conflict { name, kept, overlap };

@@ -11,7 +11,6 @@ mod deltas;
 pub(super) mod discovery;
 pub(super) mod disk;
 pub(super) mod draining;
-pub(super) mod external;
 mod inputs;
 pub(super) mod inspect;
 mod intake;
@@ -27,6 +26,7 @@ mod reads;
 pub(super) mod registrations;
 mod requests;
 mod shedding;
+pub(super) mod store;
 mod task_events;
 pub(super) mod telemetry;
 pub(super) mod tokens;
@@ -48,7 +48,6 @@ use self::checkpoints::Checkpoints;
 use self::deltas::Deltas;
 use self::discovery::Discovery;
 use self::draining::Draining;
-use self::external::Stored;
 pub(super) use self::inputs::Inputs;
 use self::inputs::{ANSWERS, Input, Turns, ready};
 use self::inspect::Inspection;
@@ -60,6 +59,7 @@ use self::queries::Queries;
 use self::readiness::Readiness;
 use self::registrations::Registrations;
 use self::shedding::Shedding;
+use self::store::StoreDriver;
 use self::telemetry::Telemetry;
 use self::tokens::Tokens;
 use super::shared::grace::Grace;
@@ -67,14 +67,14 @@ use crate::checkpoint::Answer;
 use crate::clock::{self, SharedClock};
 use crate::gossip::Gossip;
 use crate::link::Links;
-use crate::node::shared::board::Board;
 use crate::node::shared::command::Farewell;
 use crate::node::shared::event::NodeEvent;
 use crate::node::shared::metrics;
+use crate::node::shared::shared_state::SharedState;
 use crate::node::shared::timings::DISK_FLUSH_TIMEOUT;
 use crate::rules::claim::Phase;
 use crate::rules::ids::SessionId;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::machine::{Machine, OwnTask};
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
@@ -101,7 +101,7 @@ pub(super) struct Control {
     pub(super) address: SocketAddr,
     pub(super) revision: String,
     pub(super) clock: SharedClock,
-    pub(super) board: Arc<Board>,
+    pub(super) shared_state: Arc<SharedState>,
     pub(super) _closing: Closing,
     pub(super) machine: Machine,
     pub(super) gossip: Gossip,
@@ -115,7 +115,7 @@ pub(super) struct Control {
     pub(super) names: Registrations,
     pub(super) tokens: Tokens,
     /// The store, if the node has one.
-    pub(super) external: Option<Stored>,
+    pub(super) store_driver: Option<StoreDriver>,
     /// See `NodeBuilder::without_store`.
     pub(super) has_left_store: bool,
     pub(super) telemetry: Telemetry,
@@ -252,7 +252,7 @@ impl Control {
             () = self.runner.lost(), if !self.runtime.is_lost => Input::Lost,
             () = async { self.runner.freed().await; yield_now().await }, if is_full => Input::Time,
             // There may be a million, of which each turn takes some.
-            () = async { self.board.names.released().await; yield_now().await } => Input::Time,
+            () = async { self.shared_state.names.released().await; yield_now().await } => Input::Time,
             // A timer that is due already still waits for the next tick of the wheel. Gossip and links have their turn.
             () = yield_now(), if wait.is_zero() => Input::Time,
             () = sleep(wait) => Input::Time,
@@ -314,20 +314,20 @@ impl Control {
         }
         if let Some(peers) = self.peers.changed(now, self.machine.members()) {
             metrics::peers(peers.iter().filter(|peer| peer.gone.is_none()).count());
-            self.board.update(|view| {
+            self.shared_state.update(|view| {
                 view.set_peers(peers);
                 true
             });
         }
         if std::mem::take(&mut self.peers.rerouted) {
-            self.board.offices.reroute(self.machine.unlinked_peers());
-            self.tell_offices_of_peers();
+            self.shared_state.routers.reroute(self.machine.unlinked_peers());
+            self.tell_routers_of_peers();
         }
-        self.board.offices.review_silences(|peer| self.machine.watch_peer(peer));
+        self.shared_state.routers.review_silences(|peer| self.machine.watch_peer(peer));
         self.report_seeds(now);
         let lacks_nodes = self.lacks_nodes();
         let votes = self.machine.may_vote();
-        self.board.update(|view| {
+        self.shared_state.update(|view| {
             let before = (view.lacks_nodes, view.votes);
             (view.lacks_nodes, view.votes) = (lacks_nodes, votes);
             before != (lacks_nodes, votes)
@@ -366,23 +366,23 @@ impl Control {
         else {
             return;
         };
-        let shown_ms = self.board.drain_progress().map_or(0, |shown| shown.elapsed_ms);
+        let shown_ms = self.shared_state.drain_progress().map_or(0, |shown| shown.elapsed_ms);
         if draining.lasts(now) >= Duration::from_millis(shown_ms) + MAX_SLEEP / 2 {
-            self.board.show_drain(draining.progress(now));
+            self.shared_state.show_drain(draining.progress(now));
         }
     }
 
     /// Tells the user of an event, and remembers it if it is a sign of trouble.
     pub(super) fn announce(&mut self, event: NodeEvent) {
         self.inspection.symptoms.note(self.clock.boot(), &event);
-        self.board.tell(event);
+        self.shared_state.tell(event);
     }
 
     fn set_gauges(&mut self) {
         self.telemetry.tally.gauge(&self.machine);
         metrics::names(self.machine.name_count());
         metrics::archive(&self.machine.archives().read().replicated);
-        metrics::registrations(self.board.names.index.held_count());
+        metrics::registrations(self.shared_state.names.index.held_count());
     }
 
     /// Shows where the node stands.
@@ -390,7 +390,7 @@ impl Control {
         let draining = self.shutdown.draining.is_some();
         let up = matches!(state, NodeState::Up | NodeState::Cordoned);
         let ready = up && !draining && self.fenced.is_empty() && !self.runtime.is_blocked;
-        self.board.update(|view| {
+        self.shared_state.update(|view| {
             let changed = (view.state, view.ready, view.draining) != (state, ready, draining);
             (view.state, view.ready, view.draining) = (state, ready, draining);
             changed
@@ -414,7 +414,7 @@ impl Control {
         self.close_store(left).await;
         let deserted = self.shutdown.ending == Some(Ending::Deserted);
         if deserted {
-            self.board.close();
+            self.shared_state.close();
         }
         let (mut asked, flushed_by) = (Ok(()), Instant::now() + DISK_FLUSH_TIMEOUT);
         if left {
@@ -470,7 +470,7 @@ async fn emptied(stored: &mut mpsc::Receiver<Answer<Pending>>) {
 }
 
 /// Ends every stream and wait of the handles, however the loop ends.
-pub(super) struct Closing(pub(super) Arc<Board>);
+pub(super) struct Closing(pub(super) Arc<SharedState>);
 
 impl Drop for Closing {
     fn drop(&mut self) {

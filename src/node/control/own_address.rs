@@ -15,7 +15,7 @@ use crate::inspect::Why;
 use crate::node::shared::routes::{Advertised, Routes, is_routable};
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;
 

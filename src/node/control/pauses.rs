@@ -85,9 +85,9 @@ impl Control {
     }
 
     pub(super) fn obey_settings(&self) {
-        self.board
+        self.shared_state
             .controls
-            .set_of_nodes(self.controls.of_nodes(), !self.machine.config().uses_ledger());
+            .set_of_nodes(self.controls.of_nodes(), !self.machine.config().uses_store());
     }
 
     fn spread_settings(&mut self) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::node::shared::is_implicit;
 use crate::node::shared::status::PeerStatus;
 use crate::rules::ids::{NodeId, SessionId};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::members::{Members, Peer};
 use crate::rules::record::NodeState;
 use crate::rules::time::Time;

@@ -18,9 +18,9 @@ pub(crate) enum Pending {
     /// The last state of a revoked failure, for the machine.
     LastState,
     /// An output or a state for a caller.
-    Output(Whom),
+    Output(Questioner),
     /// The events in a checkpoint, for a subscriber's node.
-    Events(Whom),
+    Events(Questioner),
 }
 
 /// What was written, and who waits for it.
@@ -51,7 +51,7 @@ pub(crate) enum Written {
 
 /// Who asked a question.
 #[derive(Debug)]
-pub(crate) enum Whom {
+pub(crate) enum Questioner {
     /// A handle of this node.
     Here(Handle),
     /// Another node.

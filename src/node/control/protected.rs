@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Control, GAUGE_INTERVAL};
 use crate::node::shared::grace::Grace;
 use crate::rules::ids::Name;
-use crate::rules::io::{Event, Stop};
+use crate::rules::interface::{Event, Stop};
 use crate::rules::machine::OwnTask;
 use crate::rules::time::Time;
 use crate::task::ProtectionChange;

@@ -7,7 +7,7 @@ use super::Control;
 use super::discovery::SurveyedSeed;
 use crate::inspect::Why;
 use crate::inspect::words::list;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::record::{CheckState, NodeState};
 use crate::rules::seeds::SeedAnswer;
 use crate::rules::time::Time;
@@ -35,7 +35,7 @@ impl Control {
         if self.readiness.failure.is_none() {
             tracing::info!(target: "handover::node", session = %self.me, "the service's own check has passed");
             self.feed(Event::ReadyCheckPassed);
-            self.board.update(|view| std::mem::take(&mut view.is_unchecked));
+            self.shared_state.update(|view| std::mem::take(&mut view.is_unchecked));
         }
     }
 

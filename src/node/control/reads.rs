@@ -10,7 +10,7 @@ use super::Control;
 use super::queries::Asker;
 use crate::inspect::names::listing::NameSources;
 use crate::inspect::{Happened, History, HistoryQuery, NameQuery, TaskInfo, Unanswered, Why};
-use crate::node::shared::control_loop::{ControlLoop, Roll};
+use crate::node::shared::control_loop::{ControlLoop, NodeRoster};
 use crate::node::shared::unlinked::Unlinked;
 use crate::node::wire::question::Question;
 use crate::node::wire::{Answer, Query};
@@ -18,7 +18,7 @@ use crate::rules::archive::{Body, Tombstone};
 use crate::rules::claim::RunCommand;
 use crate::rules::controls::{ControlChange, Settings};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::machine::Machine;
 use crate::rules::placement;
 use crate::store::Summary;
@@ -116,7 +116,7 @@ impl ControlLoop for Control {
         self.read_history(query)
     }
 
-    fn roll(&self) -> Roll {
+    fn roll(&self) -> NodeRoster {
         Self::roll(self)
     }
 

@@ -9,14 +9,14 @@ use tokio::sync::oneshot;
 use super::Control;
 use crate::clock::Clock;
 use crate::link::Class;
+use crate::messaging::Router;
 use crate::node::shared::metrics;
-use crate::node::shared::names::{Granted, NotGranted, Wish};
+use crate::node::shared::names::{Granted, NameRequest, NotGranted};
 use crate::node::wire::{self, Wire};
-use crate::post::Office;
-use crate::rate::Seldom;
+use crate::rate::LogThrottle;
 use crate::registry::Directory;
 use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::names::{
     self, Action, ChangeCause, ClusterView, Consent, Event, Reachability, Registrar,
     RegistrarTiming, Scope,
@@ -48,9 +48,9 @@ pub(crate) struct Registrations {
     /// Above all that was said in scopes that this node has left.
     ended: u64,
     /// About names that were left out.
-    left_out: Seldom,
+    left_out: LogThrottle,
     /// About names that were lost to others.
-    lost: Seldom,
+    lost: LogThrottle,
 }
 
 type Reply = oneshot::Sender<Result<Granted, NotGranted>>;
@@ -60,7 +60,7 @@ type Reply = oneshot::Sender<Result<Granted, NotGranted>>;
 struct Registration {
     registrar: Registrar,
     directory: Arc<Directory>,
-    office: Arc<Office>,
+    router: Arc<Router>,
     calls: u64,
     registering: BTreeMap<u64, (Vec<Name>, Reply)>,
     locking: BTreeMap<u64, (Name, Reply)>,
@@ -68,9 +68,9 @@ struct Registration {
 }
 
 impl Registration {
-    fn new(registrar: Registrar, directory: Arc<Directory>, office: Arc<Office>) -> Self {
+    fn new(registrar: Registrar, directory: Arc<Directory>, router: Arc<Router>) -> Self {
         let (registering, locking, reaching) = Default::default();
-        Self { registrar, directory, office, calls: 0, registering, locking, reaching }
+        Self { registrar, directory, router, calls: 0, registering, locking, reaching }
     }
 
     /// Guards that were dropped come before whatever is asked for after that.
@@ -114,13 +114,13 @@ impl Registrations {
         (now, time): (Time, u64),
         timing: &Timing,
         limit: usize,
-        (directory, office): (Arc<Directory>, Arc<Office>),
+        (directory, router): (Arc<Directory>, Arc<Router>),
     ) -> Self {
         let rounds =
             RegistrarTiming { interval: timing.gossip_interval, timeout: timing.convergence() };
         let book = directory.index.clone();
         let registrar = Registrar::new(me.clone(), (now, time), rounds, limit, book);
-        let common = Registration::new(registrar, directory, office);
+        let common = Registration::new(registrar, directory, router);
         let scopes = BTreeMap::from([(Scope::All, common)]);
         Self {
             scopes,
@@ -131,8 +131,8 @@ impl Registrations {
             view_built_at: None,
             closed: false,
             ended: 0,
-            left_out: Seldom::default(),
-            lost: Seldom::default(),
+            left_out: LogThrottle::default(),
+            lost: LogThrottle::default(),
         }
     }
 
@@ -181,17 +181,17 @@ impl Registrations {
 }
 
 impl Control {
-    pub(crate) fn on_wish(&mut self, scope: Scope, wish: Wish) {
+    pub(crate) fn on_wish(&mut self, scope: Scope, wish: NameRequest) {
         let now = self.clock.boot();
         if self.names.closed {
             return;
         }
-        if let Wish::Join { reply } = wish {
+        if let NameRequest::Join { reply } = wish {
             let joined = self.join_scope(scope);
             // Whoever asked may have stopped waiting.
             return drop(reply.send(joined));
         }
-        if let Wish::Quit { of, reply } = wish {
+        if let NameRequest::Quit { of, reply } = wish {
             let joined = self.names.scopes.get(&scope);
             if joined.is_some_and(|now| Arc::ptr_eq(&now.directory, &of)) {
                 self.quit_scope(&scope);
@@ -201,7 +201,7 @@ impl Control {
             return;
         }
         self.update_cluster_view(now);
-        if matches!(wish, Wish::Confirm { .. }) {
+        if matches!(wish, NameRequest::Confirm { .. }) {
             // A node that joined the scope during the stall may have acquired the lock.
             self.names.invite_all(&scope, now);
         }
@@ -215,69 +215,69 @@ impl Control {
         let call = scope.calls;
         let event = match wish {
             // It does not know yet what the others hold.
-            Wish::Register { consent: Consent::Arbitrated, reply, .. }
-            | Wish::Replace { reply, .. }
+            NameRequest::Register { consent: Consent::Arbitrated, reply, .. }
+            | NameRequest::Replace { reply, .. }
                 if self.machine.state() == NodeState::Joining =>
             {
                 return drop(reply.send(Err(NotGranted::Joining)));
             }
-            Wish::Replace { names, reply } => {
+            NameRequest::Replace { names, reply } => {
                 let all = names.iter().map(|(name, _)| name.clone()).collect();
                 scope.registering.insert(call, (all, reply));
                 Event::Replace { call, names }
             }
             // The caller has stopped waiting while its command was queued.
-            Wish::Lock { reply, .. } if reply.is_closed() => return,
-            Wish::Lock { name, reply } => {
+            NameRequest::Lock { reply, .. } if reply.is_closed() => return,
+            NameRequest::Lock { name, reply } => {
                 scope.locking.insert(call, (name.clone(), reply));
                 Event::Lock { call, name }
             }
-            Wish::Confirm { name, reply } => {
+            NameRequest::Confirm { name, reply } => {
                 scope.reaching.insert(call, reply);
                 Event::Confirm { call, name }
             }
-            Wish::Register { names, consent, reply } => {
+            NameRequest::Register { names, consent, reply } => {
                 let all = names.iter().map(|(name, _)| name.clone()).collect();
                 scope.registering.insert(call, (all, reply));
                 Event::Register { call, names, consent }
             }
-            Wish::Update { name, born, meta, reply } => {
+            NameRequest::Update { name, born, meta, reply } => {
                 scope.registrar.handle(now, Event::UpdateMeta { name, registered_at: born, meta });
                 let _ = reply.send(());
                 return;
             }
-            Wish::Reach { peers, reply } => {
+            NameRequest::Reach { peers, reply } => {
                 scope.reaching.insert(call, reply);
                 match peers {
                     Some(peers) => Event::AwaitPeers { call, peers },
                     None => Event::AwaitLinkedPeers { call },
                 }
             }
-            Wish::Witness { reply } => {
+            NameRequest::Witness { reply } => {
                 scope.reaching.insert(call, reply);
                 Event::AwaitLockWitnesses { call }
             }
-            Wish::Know { reply } => {
+            NameRequest::Know { reply } => {
                 scope.reaching.insert(call, reply);
                 Event::AwaitAllNames { call }
             }
-            Wish::Resolve { by } => return scope.registrar.resolver = Some(by),
-            Wish::Nodes { reply } => {
+            NameRequest::Resolve { by } => return scope.registrar.resolver = Some(by),
+            NameRequest::Nodes { reply } => {
                 let others = scope.registrar.peers().map(|(session, _)| session.node);
                 let nodes: BTreeSet<NodeId> = others.chain([self.me.node.clone()]).collect();
                 return drop(reply.send(nodes.into_iter().collect()));
             }
-            Wish::Join { .. } | Wish::Quit { .. } => return,
+            NameRequest::Join { .. } | NameRequest::Quit { .. } => return,
         };
         scope.registrar.handle(now, event);
     }
 
-    fn join_scope(&mut self, scope: Scope) -> (Arc<Directory>, Arc<Office>) {
+    fn join_scope(&mut self, scope: Scope) -> (Arc<Directory>, Arc<Router>) {
         if let Some(joined) = self.names.scopes.get(&scope) {
-            return (joined.directory.clone(), joined.office.clone());
+            return (joined.directory.clone(), joined.router.clone());
         }
-        let directory = Arc::new(self.board.names.another());
-        let office = self.board.offices.open(&scope, directory.index.clone());
+        let directory = Arc::new(self.shared_state.names.another());
+        let router = self.shared_state.routers.open(&scope, directory.index.clone());
         let now = self.clock.boot();
         let mut registrar = Registrar::new(
             self.me.clone(),
@@ -288,10 +288,10 @@ impl Control {
         );
         registrar.is_named_scope = true;
         registrar.handle(now, Event::View(self.names.view.clone()));
-        let joined = Registration::new(registrar, directory.clone(), office.clone());
+        let joined = Registration::new(registrar, directory.clone(), router.clone());
         self.names.scopes.insert(scope.clone(), joined);
         self.names.invite_all(&scope, now);
-        (directory, office)
+        (directory, router)
     }
 
     /// What this node holds there is released. The registry of all nodes is left with the node.
@@ -300,7 +300,7 @@ impl Control {
             return;
         }
         if let Some(left) = self.names.scopes.remove(scope) {
-            self.board.offices.close(scope);
+            self.shared_state.routers.close(scope);
             self.names.ended = self.names.ended.max(left.registrar.successor_clock());
             let others: Vec<SessionId> =
                 left.registrar.peers().map(|(session, _)| session).collect();

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::draining::{Draining, Whereabouts, names_for_log};
-use super::pending::{Pending, Whom};
+use super::draining::{Draining, Successors, names_for_log};
+use super::pending::{Pending, Questioner};
 use super::queries::{Asker, Handle};
 use super::shedding::Start;
 use super::{Control, Ending};
@@ -24,7 +24,7 @@ use crate::rules::archive::Body;
 use crate::rules::branch::{Header, Progress};
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::{Action, CallError, Event};
+use crate::rules::interface::{Action, CallError, Event};
 use crate::rules::machine::OwnTask;
 use crate::rules::record::Versions;
 use crate::signal::Signal;
@@ -53,7 +53,7 @@ impl Control {
                 self.feed(Event::SetAside { call, name, run, payload: last });
             }
             Command::Retry { name, run, failure, how, last, reply } => {
-                let now = self.board.registry.get(&name).map(|it| (it.state, it.epoch));
+                let now = self.shared_state.registry.get(&name).map(|it| (it.state, it.epoch));
                 // The registry does not show a claim that the previous command has made.
                 let is_claimed =
                     self.machine.own_task(&name).is_some_and(|it| it.claim().epoch > failure);
@@ -102,13 +102,13 @@ impl Control {
 
     /// Answers from here if possible, or else asks the node that should know.
     fn ask(&mut self, query: Query, attempt: usize, asker: Handle) {
-        let Some(entry) = query.name().and_then(|name| self.board.registry.get(name)) else {
+        let Some(entry) = query.name().and_then(|name| self.shared_state.registry.get(name)) else {
             let _ = asker.send(None);
             return;
         };
         let whom = self.who_knows(&entry, &query, attempt);
         match whom {
-            None => self.answer(query, Whom::Here(asker)),
+            None => self.answer(query, Questioner::Here(asker)),
             Some(to) => self.ask_of(&to, query, Asker::Handle(asker)),
         }
     }
@@ -150,7 +150,7 @@ impl Control {
     }
 
     /// Answers from what is known here.
-    pub(crate) fn answer(&mut self, query: Query, whom: Whom) {
+    pub(crate) fn answer(&mut self, query: Query, whom: Questioner) {
         match query {
             Query::Progress { name, run } => {
                 let progress = self.progress_of(&name, run);
@@ -164,7 +164,7 @@ impl Control {
             }
             Query::State { name, run } => {
                 let has_ended =
-                    self.board.registry.get(&name).is_some_and(|it| it.state.is_ended());
+                    self.shared_state.registry.get(&name).is_some_and(|it| it.state.is_ended());
                 if let Some(record) =
                     has_ended.then(|| self.machine.flow_record(&name, run)).flatten()
                 {
@@ -203,19 +203,20 @@ impl Control {
             }
             Query::CurrentKind { name } => {
                 // No push follows for a run that has left gossip.
-                let entry = self.board.registry.get(&name).filter(|entry| entry.retired.is_none());
+                let entry =
+                    self.shared_state.registry.get(&name).filter(|entry| entry.retired.is_none());
                 let kind = entry.and_then(|entry| self.machine.kind_of(&name, entry.run).cloned());
                 self.reply(whom, kind.map(Answer::Kind));
             }
             Query::LastRun { name } => {
                 let last = self.machine.last_run(&name);
                 let is_retired =
-                    self.board.registry.get(&name).is_some_and(|it| it.retired.is_some());
+                    self.shared_state.registry.get(&name).is_some_and(|it| it.retired.is_some());
                 let tombstone = self
                     .machine
                     .archives()
                     .get(&name)
-                    .filter(|it| is_retired && !it.in_ledger)
+                    .filter(|it| is_retired && !it.in_store)
                     .map(Box::new);
                 self.reply(whom, Some(Answer::LastRun { last, tombstone }));
             }
@@ -238,7 +239,7 @@ impl Control {
     }
 
     pub(crate) fn progress_of(&self, name: &Name, run: RunId) -> Option<Progress> {
-        let entry = self.board.registry.get(name).filter(|entry| entry.run == run)?;
+        let entry = self.shared_state.registry.get(name).filter(|entry| entry.run == run)?;
         if entry.retired.is_some() {
             return Some(self.body_of(name, run).and_then(|it| it.progress).unwrap_or_default());
         }
@@ -257,13 +258,13 @@ impl Control {
         }
     }
 
-    pub(crate) fn reply(&mut self, whom: Whom, answer: Option<Answer>) {
+    pub(crate) fn reply(&mut self, whom: Questioner, answer: Option<Answer>) {
         match whom {
-            Whom::Here(asker) => {
+            Questioner::Here(asker) => {
                 // Whoever asked may have stopped waiting.
                 let _ = asker.send(answer);
             }
-            Whom::There { to, id } => self.send(&to, &Wire::Answer { id, answer }),
+            Questioner::There { to, id } => self.send(&to, &Wire::Answer { id, answer }),
         }
     }
 
@@ -277,7 +278,7 @@ impl Control {
         let mut draining = Draining::new(now, budget).of(holding);
         draining.wait(reply);
         let deadline = draining.deadline();
-        self.board.show_drain(draining.progress(now));
+        self.shared_state.show_drain(draining.progress(now));
         self.shutdown.draining = Some(draining);
         self.record(None, Happened::Draining { tasks: holding });
         tracing::info!(target: "handover::drain", session = %self.me, tasks = holding, ?budget, "draining");
@@ -306,7 +307,7 @@ impl Control {
     pub(crate) fn on_runtime_lost(&mut self) {
         self.runtime.is_lost = true;
         tracing::error!(target: "handover::node", session = %self.me, "the tasks' runtime has been shut down: the tasks are handed over from their last checkpoints");
-        self.board.tell(NodeEvent::RuntimeLost);
+        self.shared_state.tell(NodeEvent::RuntimeLost);
         // Nobody waits for this report; whoever drains later gets it.
         self.drain(RUNTIME_LOSS_DRAIN_BUDGET, oneshot::channel().0);
         self.runner.reap();
@@ -367,7 +368,7 @@ impl Control {
             let tasks = names_for_log(&report.abandoned);
             tracing::warn!(target: "handover::drain", tasks, "these tasks are not handed over, and are lost unless a node takes them before this one leaves");
         }
-        self.board.drained(report.clone());
+        self.shared_state.drained(report.clone());
         let drained = Happened::Drained {
             moved: report.moved + report.released,
             parked: report.parked,
@@ -376,7 +377,7 @@ impl Control {
             left: report.unstoppable.len() + report.abandoned.len(),
             elapsed_ms: ms(report.elapsed),
         };
-        self.board.show_drain(draining.progress(now));
+        self.shared_state.show_drain(draining.progress(now));
         draining.tell();
         // Before the goodbye, which follows at once.
         self.record(None, drained);
@@ -392,10 +393,10 @@ impl Control {
             let (count, tasks) = (report.abandoned.len(), names_for_log(&report.abandoned));
             tracing::error!(target: "handover::drain", count, tasks, "work is lost: no other node or store has the last state of these tasks, so they are parked or resume from an older state; if this node has a data directory, restart it on that directory");
         }
-        self.board.drained(report.clone());
+        self.shared_state.drained(report.clone());
     }
 
-    fn own_claims_and_whereabouts(&self) -> (BTreeMap<Name, Claim>, Whereabouts) {
+    fn own_claims_and_whereabouts(&self) -> (BTreeMap<Name, Claim>, Successors) {
         let linked: BTreeSet<_> = self
             .peers
             .staying(self.machine.members())
@@ -406,7 +407,7 @@ impl Control {
         // The disk does not make a drain clean if peers stay that should have got the state.
         let stored = stored.filter(|name| !self.machine.was_released_unacknowledged(name));
         let stored = stored.filter(|name| !self.checkpoints.unrecorded.contains(name)).collect();
-        let entries = self.board.registry.in_gossip("").into_iter();
+        let entries = self.shared_state.registry.in_gossip("").into_iter();
         let has = |entry: &Entry| {
             // A peer that has released a task after this node reports that task itself.
             let is_free = entry.state == TaskState::Stored;
@@ -423,7 +424,7 @@ impl Control {
         let in_store = self.machine.own_tasks().filter(needs_no_node).map(name).collect();
         let unsaved = self.machine.unsaved().cloned().collect();
         let failed = self.machine.failures_only_in_memory();
-        (own, Whereabouts { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed })
+        (own, Successors { unsaved, stored, in_store, linked, elsewhere, unrunnable, failed })
     }
 
     /// Whether a task is an inbox from which no run will read. The last node reports a lost failure by its own name.
@@ -431,19 +432,19 @@ impl Control {
         let Claim { name, run, .. } = own.claim();
         let spec = self.machine.spec_of(name, *run).filter(|it| it.kind.as_str() == INBOX);
         let task = spec.and_then(|it| crate::msgpack::decode::<Name>(&it.args).ok());
-        task.and_then(|it| self.board.registry.get(&it)).is_some_and(|it| {
+        task.and_then(|it| self.shared_state.registry.get(&it)).is_some_and(|it| {
             it.run.uuid == run.uuid && (it.is_final() || (is_last_node && it.state.is_ended()))
         })
     }
 
     fn status(&self) -> Status {
-        let view = self.board.view();
+        let view = self.shared_state.view();
         let mut tasks = BTreeMap::new();
         let mut running = Vec::new();
-        for (_, state, count) in self.board.registry.archived_counts() {
+        for (_, state, count) in self.shared_state.registry.archived_counts() {
             *tasks.entry(state.as_str()).or_default() += count;
         }
-        for entry in self.board.registry.in_gossip("") {
+        for entry in self.shared_state.registry.in_gossip("") {
             *tasks.entry(entry.state.as_str()).or_default() += 1;
             if entry.state == TaskState::Running && entry.session == self.me {
                 let progress = self.runner.progress(&entry.name);

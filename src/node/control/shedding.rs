@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Control;
 use super::calls::Caller;
 use crate::rules::claim::Spec;
-use crate::rules::io::{Congestion, Event};
+use crate::rules::interface::{Congestion, Event};
 use crate::rules::overload::{Admission, Overload, StepRate};
 use crate::rules::time::Time;
 
@@ -112,7 +112,7 @@ impl Control {
     /// Passes a start to the machine, or delays it. A call that only joins a known task is cheap.
     pub(super) fn start_in_turn(&mut self, start: Start) {
         let (delays, starts) = (self.shedding.delays_starts(), &mut self.shedding.starts);
-        let is_new = || start.again || self.board.registry.get(&start.spec.name).is_none();
+        let is_new = || start.again || self.shared_state.registry.get(&start.spec.name).is_none();
         if delays && starts.len() < MAX_DELAYED && is_new() {
             starts.push_back(start);
         } else {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::rules::branch::Header;
 use crate::rules::ids::Name;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 
 /// A queue in which the events of each task stay in order.
 #[derive(Debug, Default)]

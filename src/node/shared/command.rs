@@ -7,13 +7,13 @@ use tokio::sync::oneshot;
 
 use super::control_loop::Read;
 use super::drain::DrainReport;
-use super::names::Wish;
+use super::names::NameRequest;
 use super::status::Status;
 use crate::node::wire::{Answer, Query};
 use crate::rules::branch::Header;
 use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Name, NodeId, RunId};
-use crate::rules::io::CallError;
+use crate::rules::interface::CallError;
 use crate::rules::lease::Epoch;
 use crate::rules::names::Scope;
 use crate::rules::placement::Rebalancing;
@@ -71,7 +71,7 @@ pub(crate) enum Command {
         reply: oneshot::Sender<Option<Answer>>,
     },
     /// Something about names, in a scope.
-    Names(Scope, Wish),
+    Names(Scope, NameRequest),
     /// Take no new tasks, or take them again.
     Cordon(bool),
     /// Hand everything over.

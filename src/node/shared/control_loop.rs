@@ -80,7 +80,7 @@ pub(crate) trait ControlLoop: Any {
 
     fn history(&self, query: &HistoryQuery) -> History;
 
-    fn roll(&self) -> Roll;
+    fn roll(&self) -> NodeRoster;
 
     /// The indexes of names, and the waiters for the locks that match the query.
     fn name_sources(&self, query: &NameQuery) -> NameSources;
@@ -128,7 +128,7 @@ impl fmt::Debug for Read {
 }
 
 /// The nodes as gossip tells of them.
-pub(crate) struct Roll {
+pub(crate) struct NodeRoster {
     pub(crate) nodes: Vec<(SessionId, NodeInfo)>,
     pub(crate) deploy: Option<String>,
     /// Every node that is up is full.

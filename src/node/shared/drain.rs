@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::rules::ids::Name;
-use crate::rules::io::CutStep;
+use crate::rules::interface::CutStep;
 use crate::signal::Signal;
 
 /// The result of a drain.

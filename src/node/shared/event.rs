@@ -14,7 +14,7 @@ use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 
 use crate::registry::TaskState;
 use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::io::{Cause, Gone};
+use crate::rules::interface::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::mode::Mode;
 use crate::rules::reason::StartReason;

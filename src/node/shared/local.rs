@@ -1,4 +1,4 @@
-//! This node as its callers reach it: the channel to the control thread, the board and the settings.
+//! This node as its callers reach it: the channel to the control thread, the shared state and the settings.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,18 +8,18 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::board::Board;
 use super::command::Command;
 use super::error::{NodeClosed, RunError};
 use super::executor::Running;
 use super::explain::Promises;
 use super::fresh_uuid;
+use super::shared_state::SharedState;
 use crate::clock::SharedClock;
 use crate::registry::Registry;
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
-use crate::rules::ids::{Kind, NodeId, RunId, SessionId};
-use crate::rules::io::CallError;
+use crate::rules::ids::{Kind, RunId, SessionId};
+use crate::rules::interface::CallError;
 use crate::rules::message::Refusal;
 use crate::rules::mode::Mode;
 use crate::store::client::retention;
@@ -42,7 +42,7 @@ pub(crate) struct LocalNode {
     pub(crate) advertised: tokio::sync::watch::Receiver<super::routes::Advertised>,
     pub(crate) clock: SharedClock,
     pub(crate) commands: mpsc::Sender<Command>,
-    pub(crate) board: Arc<Board>,
+    pub(crate) shared_state: Arc<SharedState>,
     pub(crate) drain_budget: Duration,
     pub(crate) accept_delay: Duration,
     pub(crate) call_timeout: Duration,
@@ -67,11 +67,16 @@ pub(crate) struct LocalNode {
 
 impl LocalNode {
     pub(crate) fn registry(&self) -> &Registry {
-        &self.board.registry
+        &self.shared_state.registry
     }
 
     pub(crate) async fn ping(&self) -> Result<(), NodeClosed> {
         self.request(|reply| Command::Ping { reply }).await
+    }
+
+    /// Call this before a change that needs no control loop: a closed node can still reach its store.
+    pub(crate) fn ensure_open(&self) -> Result<(), NodeClosed> {
+        if self.shared_state.view().closed { Err(NodeClosed) } else { Ok(()) }
     }
 
     /// How long a name that exists may be unknown here: until gossip has brought it, or, in a young
@@ -166,10 +171,10 @@ impl LocalNode {
     /// # Errors
     /// The reason for the wait, shortly before the caller's `call_timeout` would hide it.
     pub(crate) async fn until_resumed(&self) -> Result<(), String> {
-        if !self.board.view().resuming {
+        if !self.shared_state.view().resuming {
             return Ok(());
         }
-        let mut views = self.board.views();
+        let mut views = self.shared_state.views();
         let resumed = async { drop(views.wait_for(|view| !view.resuming || view.closed).await) };
         let mut resumed = Box::pin(timeout(self.call_timeout - self.call_timeout / 10, resumed));
         if yielding(resumed.as_mut()).await.is_ok() {

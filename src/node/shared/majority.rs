@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 
 use super::error::{ControlError, HandleError, RunError, SignalError};
 use super::local::LocalNode;
-use super::mail::MailError;
+use super::send::MailError;
 use crate::rules::ids::Kind;
 use crate::rules::mode::Mode;
 use crate::task::majority_wait::{TimeLimit, awaiting_majority, is_in_step};
@@ -60,7 +60,8 @@ impl LocalNode {
         if !self.needs_majority(kind) {
             return call().await;
         }
-        let (limit, mut majority) = (TimeLimit::new(self.call_timeout), self.board.majority());
+        let (limit, mut majority) =
+            (TimeLimit::new(self.call_timeout), self.shared_state.majority());
         loop {
             while !*majority.borrow_and_update() {
                 self.until_majority(kind, limit.left()).await?;
@@ -83,7 +84,7 @@ impl LocalNode {
             return Ok(());
         }
         Box::pin(async move {
-            let mut majority = self.board.majority();
+            let mut majority = self.shared_state.majority();
             let returned = pin!(async { drop(majority.wait_for(|has| *has).await) });
             let waiting = pin!(awaiting_majority(returned));
             if is_in_step() {
@@ -105,7 +106,7 @@ impl LocalNode {
         if !is_in_step() || !self.needs_majority(kind) {
             return call.await;
         }
-        let mut majority = self.board.majority();
+        let mut majority = self.shared_state.majority();
         let excusing = async {
             while majority.wait_for(|has| !has).await.is_ok() {
                 awaiting_majority(pin!(async { drop(majority.wait_for(|has| *has).await) })).await;
@@ -120,7 +121,7 @@ impl LocalNode {
     }
 
     pub(crate) fn lacks_majority(&self, kind: Option<&str>) -> bool {
-        !self.board.has_majority() && self.needs_majority(kind)
+        !self.shared_state.has_majority() && self.needs_majority(kind)
     }
 
     pub(crate) async fn no_majority(&self) -> NoMajority {

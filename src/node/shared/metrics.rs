@@ -10,7 +10,7 @@ use super::drain::DrainReport;
 use crate::registry::TaskState;
 use crate::rules::archive::Archive;
 use crate::rules::ids::Kind;
-use crate::rules::io::Cause;
+use crate::rules::interface::Cause;
 use crate::rules::machine::ParkedFor;
 use crate::rules::mode::Mode;
 use crate::rules::overload::Overload;

@@ -1,7 +1,6 @@
-//! All that the caller's runtime and the control thread share: commands go one way, and the board
+//! All that the caller's runtime and the control thread share: commands go one way, and the shared state
 //! shows the results.
 
-pub(super) mod board;
 pub(super) mod command;
 pub(super) mod control_loop;
 pub(super) mod controls;
@@ -16,7 +15,6 @@ pub(super) mod kinds;
 pub(super) mod lanes;
 mod last_run;
 pub(super) mod local;
-pub(super) mod mail;
 mod majority;
 pub(super) mod metrics;
 pub(super) mod names;
@@ -24,6 +22,8 @@ mod recent;
 pub(super) mod records;
 pub(super) mod routes;
 pub(super) mod samples;
+pub(super) mod send;
+pub(super) mod shared_state;
 pub(super) mod status;
 pub(super) mod throttled;
 pub(super) mod timings;

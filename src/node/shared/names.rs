@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::post::Office;
+use crate::messaging::Router;
 use crate::registry::Directory;
 use crate::rules::ids::{Name, NodeId};
 use crate::rules::names::{Consent, Meta, Refusal, Resolver};
 
 /// What handles ask of a scope.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum NameRequest {
     Register {
         names: Vec<(Name, Meta)>,
         consent: Consent,
@@ -55,7 +55,7 @@ pub(crate) enum Wish {
     },
     /// Take part in it, if this node does not yet.
     Join {
-        reply: oneshot::Sender<(Arc<Directory>, Arc<Office>)>,
+        reply: oneshot::Sender<(Arc<Directory>, Arc<Router>)>,
     },
     /// Take part in it no longer.
     Quit {

@@ -56,7 +56,7 @@ impl LocalNode {
     }
 
     fn may_have_witnesses(&self) -> bool {
-        self.board.view().peers.len() > limits::ASK_ALL_UP_TO
+        self.shared_state.view().peers.len() > limits::ASK_ALL_UP_TO
     }
 
     async fn ask_witness(&self, query: Query) -> Option<Kind> {

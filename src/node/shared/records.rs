@@ -19,7 +19,7 @@ pub(crate) const fn task_state(state: State) -> TaskState {
 }
 
 /// Whether a store lists and counts this task, so that the entry would be a second mention.
-pub(crate) fn is_in_ledger(entry: &Entry) -> bool {
+pub(crate) fn is_listed_by_store(entry: &Entry) -> bool {
     let is_held = matches!(entry.state, TaskState::Paused | TaskState::Quarantined);
     entry.in_store && (is_held || !entry.is_active())
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::registry::Entry;
 use crate::rules::branch::Progress;
 use crate::rules::ids::{Kind, SessionId};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::mode::Mode;
 use crate::rules::record::NodeState;
 

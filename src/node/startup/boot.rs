@@ -24,22 +24,22 @@ use crate::node::control::blocking::Runtime;
 use crate::node::control::calls::Calls;
 use crate::node::control::checkpoints::Checkpoints;
 use crate::node::control::disk::{self, Disk};
-use crate::node::control::external::Stored;
 use crate::node::control::inspect::Inspection;
 use crate::node::control::peers::Peers;
 use crate::node::control::queries::Queries;
 use crate::node::control::readiness::Readiness;
 use crate::node::control::registrations::Registrations;
+use crate::node::control::store::StoreDriver;
 use crate::node::control::telemetry::Telemetry;
 use crate::node::control::tokens::Tokens;
 use crate::node::control::{Closing, Control, Inputs, Shutdown};
-use crate::node::shared::board::Board;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::StartError;
 use crate::node::shared::executor::{Executor, Running};
 use crate::node::shared::grace::Grace;
 use crate::node::shared::local::LocalNode;
 use crate::node::shared::routes::Advertised;
+use crate::node::shared::shared_state::SharedState;
 use crate::node::shared::{FORWARDER, INBOX, QUEUE};
 use crate::node::shared::{fresh_uuid, metrics};
 use crate::rules::archive::Archive;
@@ -63,7 +63,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a started control loop tells its node.
-struct Up {
+struct StartedNode {
     session: SessionId,
     advertised: watch::Receiver<Advertised>,
     store: Option<Arc<Client>>,
@@ -105,9 +105,9 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     if let Some((kind, limit)) = kinds.longest_protection() {
         grace.check(format_args!("a step of the kind {kind}"), limit);
     }
-    let board = Arc::new(Board::new(settings.event_backlog));
+    let shared_state = Arc::new(SharedState::new(settings.event_backlog));
     let ready_check = settings.ready_check.clone();
-    board.update(|view| {
+    shared_state.update(|view| {
         view.is_unchecked = ready_check.is_some();
         view.is_unchecked
     });
@@ -127,7 +127,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         config,
         tasks,
         kinds: kinds.clone(),
-        board: board.clone(),
+        shared_state: shared_state.clone(),
         commands: (commands.downgrade(), queue),
         host: host.clone(),
         grace,
@@ -152,7 +152,7 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
         advertised: up.advertised,
         clock,
         commands,
-        board,
+        shared_state,
         drain_budget,
         accept_delay,
         call_timeout,
@@ -172,8 +172,11 @@ async fn start_unboxed(mut config: Config) -> Result<Node, StartError> {
     let weak = Arc::downgrade(&inner);
     host.get_or_init(|| weak);
     tokio::spawn(inner.check_sleepers());
-    let board = Arc::clone(&inner.local.board);
-    tokio::spawn(crate::node::backend::casts::forward_casts(Arc::downgrade(&inner), board));
+    let shared_state = Arc::clone(&inner.local.shared_state);
+    tokio::spawn(crate::node::messaging::newer_build::review_unreadable_messages(
+        Arc::downgrade(&inner),
+        shared_state,
+    ));
     let node = Node(inner);
     tokio::spawn(crate::node::api::gauge::gauge(node.downgrade()));
     crate::node::api::declared::keep_running(&node);
@@ -192,19 +195,19 @@ struct Parts {
     config: Config,
     tasks: Handle,
     kinds: Arc<Kinds>,
-    board: Arc<Board>,
+    shared_state: Arc<SharedState>,
     commands: (mpsc::WeakSender<Command>, mpsc::Receiver<Command>),
     host: Host,
     grace: Grace,
 }
 
 /// Starts and runs the control loop.
-async fn launch(parts: Parts, ready: oneshot::Sender<Result<Up, StartError>>) {
+async fn launch(parts: Parts, ready: oneshot::Sender<Result<StartedNode, StartError>>) {
     match assemble(parts).await {
         Ok((control, inputs)) => {
-            let store = control.external.as_ref().map(|stored| stored.client.clone());
+            let store = control.store_driver.as_ref().map(|driver| driver.client.clone());
             let advertised = control.own_address.advertised.subscribe();
-            let up = Up { session: control.me.clone(), advertised, store };
+            let up = StartedNode { session: control.me.clone(), advertised, store };
             // Whoever wanted the node may have stopped waiting: then it ends before it began.
             if ready.send(Ok(up)).is_ok() {
                 Box::pin(control.run(inputs)).await;
@@ -245,14 +248,14 @@ async fn connect_store(
     me: &SessionId,
     revision: &str,
 ) -> Result<Option<Arc<Client>>, StartError> {
-    let Parts { config: Config { settings, .. }, kinds, board, .. } = parts;
+    let Parts { config: Config { settings, .. }, kinds, shared_state, .. } = parts;
     let Some(store) = settings.store.clone() else { return Ok(None) };
     let (session, clock) = ((me, revision.to_owned()), settings.clock.clone());
     let client = Arc::new(Client::new(store, session, clock, settings.store_grace));
     client.admit(&settings.cluster).await?;
     client.note_retentions(&kinds.retentions_in_store()).await?;
     // After a failure, the node reads the controls before its first write.
-    let _ = board.controls.refresh(&client).await;
+    let _ = shared_state.controls.refresh(&client).await;
     Ok(Some(client))
 }
 
@@ -319,7 +322,7 @@ fn new_machine(
         last_alive_ms: disk.alive_ms,
         epoch_floor: Some(tokens.epoch_floor(settings.clock.boot())),
         durable: disk.keep.is_durable(),
-        has_ledger: settings.store.is_some(),
+        has_store: settings.store.is_some(),
         trusts_refusals: settings.known_dead,
         requires_majority: settings.requires_majority,
         kind_limits: kinds.limits_by_kind(),
@@ -335,7 +338,7 @@ fn new_machine(
 }
 
 fn runner_config(parts: &Parts, revision: &str) -> RunnerConfig {
-    let Parts { config, tasks, kinds, board, host, .. } = parts;
+    let Parts { config, tasks, kinds, shared_state, host, .. } = parts;
     let settings = &config.settings;
     RunnerConfig {
         handle: tasks.clone(),
@@ -352,18 +355,18 @@ fn runner_config(parts: &Parts, revision: &str) -> RunnerConfig {
         max_running: settings.max_running as usize,
         drain_budget: settings.drain_budget,
         closure_grace: config.timing.stop_grace,
-        office: board.tasks.clone(),
-        inboxes: board.clone(),
-        queue: Some(board.clone()),
+        router: shared_state.tasks.clone(),
+        inboxes: shared_state.clone(),
+        queue: Some(shared_state.clone()),
         jitter: rand::random,
         wrap: None,
         host: host.clone(),
-        controls: board.controls.subscribe(),
+        controls: shared_state.controls.subscribe(),
     }
 }
 
 async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
-    let (config, board) = (&parts.config, parts.board.clone());
+    let (config, shared_state) = (&parts.config, parts.shared_state.clone());
     let (settings, clock) = (&config.settings, config.settings.clock.clone());
     let wall_ms = clock.wall_ms();
     let me = SessionId::new(node_id(config).await, fresh_uuid(wall_ms));
@@ -379,7 +382,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let archive = Archive::new(settings.max_ended_bytes, memory, clock.boot());
     let archive = disk.fill(archive, clock.wall_ms()).await?;
     let since_ms = disk.has_had(&revision, wall_ms).await?;
-    let mut network = listen::open(config, &me, &disk, &board.offices, client.clone()).await?;
+    let mut network =
+        listen::open(config, &me, &disk, &shared_state.routers, client.clone()).await?;
     let address = network.address;
     let record = publish_record(&parts, &disk, &network, &revision, since_ms, rollout, location)?;
     // Only once peers can learn of this session: a session that no peer knows proves nothing.
@@ -393,16 +397,17 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
     let tokens = Tokens::open(&disk.keep, &*clock).await;
     let machine =
         new_machine(&parts, &me, record, network.timing, import, (&mut disk, &tokens), archive);
-    board.registry.fall_back_to(machine.archives().share(), clock.clone());
+    shared_state.registry.fall_back_to(machine.archives().share(), clock.clone());
     let (runner_events, runner_inputs) = mpsc::channel(EVENTS);
     let runner = Runner::new(runner_config(&parts, &revision), runner_events);
     tracing::info!(target: "handover::node", session = %me, %address, revision, "listening");
-    let (now, common) = (clock.boot(), (board.names.clone(), board.office.clone()));
+    let (now, common) = (clock.boot(), (shared_state.names.clone(), shared_state.router.clone()));
     let limit = settings.max_registrations;
     let names = Registrations::new(&me, (now, tokens.time(now)), &config.timing, limit, common);
     let (to_self, commands) = parts.commands;
-    let stored =
-        client.map(|client| Stored::start(client, to_self, (board.clone(), clock.clone()), single));
+    let driver = client.map(|client| {
+        StoreDriver::start(client, to_self, (shared_state.clone(), clock.clone()), single)
+    });
     network.discovery.unanswered = unanswered(config, &network.discovery.named.addresses, now);
     let mut control = Control {
         controls: Default::default(),
@@ -412,8 +417,8 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         address,
         revision,
         clock,
-        _closing: Closing(board.clone()),
-        board,
+        _closing: Closing(shared_state.clone()),
+        shared_state,
         machine,
         gossip: network.gossip,
         links: network.links,
@@ -423,7 +428,7 @@ async fn assemble(parts: Parts) -> Result<(Control, Inputs), StartError> {
         readiness: Readiness::new(now),
         names,
         tokens,
-        external: stored,
+        store_driver: driver,
         has_left_store: settings.has_left_store,
         telemetry: Telemetry::new(now),
         checkpoints: Checkpoints::new(disk.worker, disk.keep),
@@ -475,7 +480,7 @@ mod tests {
             config: checked,
             tasks: Handle::current(),
             kinds: Arc::default(),
-            board: Arc::new(Board::new(4096)),
+            shared_state: Arc::new(SharedState::new(4096)),
             commands: (commands.downgrade(), queue),
             host: Host::default(),
             grace: Grace::new(None, Duration::ZERO),
@@ -488,7 +493,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_full_disk_is_told_of_seldom_whatever_it_is_that_cannot_be_stored() {
         let (mut control, _inputs, _commands) = assembled().await;
-        let mut events = control.board.events();
+        let mut events = control.shared_state.events();
         let header = header("task", 1, 1, "a", b"state");
         for _ in 0..500 {
             let written = [
@@ -518,7 +523,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn gossip_that_has_ended_for_good_is_told_of_once_and_the_node_still_answers() {
         let (control, mut inputs, commands) = assembled().await;
-        let mut events = control.board.events();
+        let mut events = control.shared_state.events();
         inputs.gossip = mpsc::channel(1).1;
         let running = tokio::spawn(control.run(inputs));
         let soon = Duration::from_secs(10);

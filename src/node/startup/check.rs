@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use crate::error::one_line;
 use crate::node::Node;
-use crate::node::shared::board::View;
 use crate::node::shared::command::Command;
+use crate::node::shared::shared_state::View;
 use crate::rules::backoff::Backoff;
 
 const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -22,7 +22,7 @@ pub(crate) type ReadyCheck =
 
 /// Runs the check once the node has joined, and drops it if the node drains or closes first.
 pub(super) fn spawn(node: &Node, check: ReadyCheck) {
-    let (weak, mut views) = (node.downgrade(), node.local().board.views());
+    let (weak, mut views) = (node.downgrade(), node.local().shared_state.views());
     let mut until_over = views.clone();
     let repeat = async move {
         views.wait_for(|view| view.ready).await.ok()?;

@@ -7,7 +7,7 @@ use crate::task::{Job, codec};
 impl NodeBuilder {
     /// Registers a kind of task, as [`task`](Self::task) does, and declares tasks of that kind by
     /// their names and arguments. The cluster keeps each of them running, on one node at a time.
-    /// For a [`Run`](crate::Run), pass `Running(value)`.
+    /// For a [`Run`](crate::tasks::Run), pass `Running(value)`.
     ///
     /// ```no_run
     /// # use handover::{Node, Task};

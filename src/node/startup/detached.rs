@@ -10,23 +10,23 @@ use tokio::time::Instant;
 
 use crate::clock::SharedClock;
 use crate::link::Mailer;
+use crate::messaging::{Body, EventPosition, Router};
 use crate::node::backend::Inner;
-use crate::node::backend::feed::{Item, Reader};
-use crate::node::backend::messages::{Errand, Key, deliver_within};
 use crate::node::backend::task::TaskRef;
-use crate::node::shared::board::Board;
+use crate::node::messaging::calls::{Key, SendKind, deliver_within};
+use crate::node::messaging::feed::{Item, Reader};
 use crate::node::shared::command::Command;
 use crate::node::shared::executor::Running;
 use crate::node::shared::local::{LocalNode, SignalRequest};
 use crate::node::shared::routes::Advertised;
+use crate::node::shared::shared_state::SharedState;
 use crate::node::wire::{Answer, Query};
 use crate::node::{ASK_TIMEOUT, ActorCall, Executor, MailError, Node, SignalError, StartError};
-use crate::post::{Body, EventPosition, Office};
 use crate::rules::branch::Progress;
 use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
 use crate::rules::inbox::StoredSignal;
-use crate::rules::io::CallError;
+use crate::rules::interface::CallError;
 use crate::task::{Host, Kinds};
 
 /// Stands in for the control loop.
@@ -57,9 +57,9 @@ impl Detached {
         let config = Node::builder("test").node_id("test").0.check()?;
         let ((to_commands, commands), (to_signals, signals)) =
             (mpsc::channel(16), mpsc::channel(16));
-        let board = Arc::new(Board::new(64));
-        board.offices.connect(session.clone(), Mailer::default());
-        board.update(|view| !std::mem::replace(&mut view.ready, true));
+        let shared_state = Arc::new(SharedState::new(64));
+        shared_state.routers.connect(session.clone(), Mailer::default());
+        shared_state.update(|view| !std::mem::replace(&mut view.ready, true));
         let local = LocalNode {
             cluster: config.settings.cluster.clone(),
             promises: config.promises(),
@@ -67,7 +67,7 @@ impl Detached {
             advertised: tokio::sync::watch::channel(Advertised::new(config.listen)).1,
             clock,
             commands: to_commands,
-            board,
+            shared_state,
             drain_budget: config.settings.drain_budget,
             accept_delay: Duration::ZERO,
             call_timeout: config.settings.call_timeout,
@@ -91,10 +91,10 @@ impl Detached {
     }
 
     /// The node and its mailboxes, as a runner needs them.
-    pub(crate) fn host(&self) -> (Host, Arc<Office>) {
+    pub(crate) fn host(&self) -> (Host, Arc<Router>) {
         let (host, weak) = (Host::default(), Arc::downgrade(&self.node.0));
         host.get_or_init(|| weak);
-        (host, Arc::clone(&self.node.local().board.tasks))
+        (host, Arc::clone(&self.node.local().shared_state.tasks))
     }
 
     /// Waits for a request of a task. Cancel-safe.
@@ -113,7 +113,7 @@ impl Detached {
 pub(crate) async fn ask(node: &Node, name: &Name, message: Bytes) -> Result<Bytes, MailError> {
     let (task, message) = (TaskRef::named(&node.0.local, name.clone()), Body::Encoded(message));
     let asking =
-        deliver_within(node.backend(), &task, Errand::Ask(Key::Fresh), ASK_TIMEOUT, message);
+        deliver_within(node.backend(), &task, SendKind::Ask(Key::Fresh), ASK_TIMEOUT, message);
     // The answer to a call with a key is encoded already.
     Ok(asking.await?.0.encoded().unwrap_or_default())
 }

@@ -68,7 +68,7 @@ impl Node {
     /// | `HANDOVER_DATA_DIR` | the [data directory](NodeBuilder::data_dir) | none, except for a [lone node](#defaults) |
     /// | `HANDOVER_IN_MEMORY` | `1` or `true` for [`NodeBuilder::in_memory`] | `0` |
     /// | `HANDOVER_DATABASE_URL` | the Postgres to which `handover_admin::run` connects | none |
-    /// | `HANDOVER_MODE` | `available`, `lonely`, `quorum` or `external` | `quorum` with voters, `external` with a database, otherwise `available` |
+    /// | `HANDOVER_MODE` | `available`, `lonely`, `quorum` or `store` | `quorum` with voters, `store` with a database, otherwise `available` |
     /// | `HANDOVER_VOTERS` | the ids of the [voters](NodeBuilder::voters) | none |
     /// | `HANDOVER_DRAIN_BUDGET` | see [`NodeBuilder::drain_budget`] | 25 s |
     /// | `HANDOVER_GRACE_PERIOD` | the platform's time between SIGTERM and SIGKILL. The node warns if that is too short for a [protected step](crate::Task::uninterrupted_for). | known on Cloud Run, Heroku, Fargate and Railway |

@@ -14,12 +14,12 @@ use super::seeds::Seeds;
 use super::survey::Survey;
 use crate::gossip::{Gossip, GossipConfig, GossipError, GossipEvent, GossipLimits};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, Links};
+use crate::messaging::Routers;
 use crate::node::control::discovery::{Discovery, Found, Named, Unanswered};
 use crate::node::control::disk::Disk;
 use crate::node::control::own_address::{OwnAddress, SeedList};
 use crate::node::shared::error::StartError;
 use crate::node::shared::routes::{Advertised, Routes, SystemRoutes};
-use crate::post::Offices;
 use crate::rules::ids::SessionId;
 use crate::rules::time::Time;
 use crate::store::client::Client;
@@ -44,7 +44,7 @@ pub(super) async fn open(
     config: &Config,
     me: &SessionId,
     disk: &Disk,
-    offices: &Arc<Offices>,
+    routers: &Arc<Routers>,
     client: Option<Arc<Client>>,
 ) -> Result<Listening, StartError> {
     let (settings, network) = (&config.settings, config.settings.network.clone());
@@ -57,8 +57,8 @@ pub(super) async fn open(
     let (link_events, link_inputs) = mpsc::channel(EVENTS);
     let events = (gossip_events, link_events);
     let (gossip, links, address) =
-        open_sockets(config, me, (disk, offices), &seeds, advertise, events).await?;
-    offices.connect(me.clone(), links.mailer());
+        open_sockets(config, me, (disk, routers), &seeds, advertise, events).await?;
+    routers.connect(me.clone(), links.mailer());
     let (listen, routes) = (links.local_addr(), settings.routes.clone());
     let listens_everywhere = listen.ip().is_unspecified();
     let advertised = watch::Sender::new(Advertised::new(address));
@@ -128,7 +128,7 @@ pub(super) fn dead_after(timing: &crate::Timing) -> Duration {
 async fn open_sockets(
     config: &Config,
     me: &SessionId,
-    (disk, mail): (&Disk, &Arc<Offices>),
+    (disk, mail): (&Disk, &Arc<Routers>),
     seeds: &[SocketAddr],
     advertise: SocketAddr,
     (gossip_events, link_events): (mpsc::Sender<GossipEvent>, mpsc::Sender<LinkEvent>),

@@ -46,7 +46,7 @@ pub(crate) struct Settings {
     pub(crate) rollout: Option<u64>,
     /// None for the mode's preset.
     pub(crate) timing: Option<Timing>,
-    /// None for `external` with a store, and `available` without.
+    /// None for `store` with a store, and `available` without.
     pub(crate) chosen_mode: Option<Mode>,
     pub(crate) store: Option<Arc<dyn Store>>,
     /// The settings are only checked, as if they had a store. No node starts with them.

@@ -169,13 +169,16 @@ async fn pause_of_the_key_stops_started_and_queued_grandchildren_through_a_move(
             a.enqueue::<ByFlow>(name, Call::Grandchildren, limited()).await.unwrap();
         }
         until("two transcodes run", || work.seen().0 == 2).await;
+        // The pause would also stop the parents, so let them queue the other transcodes first.
+        let key = Some(Name::new("customer/7~children-2").unwrap());
+        let query = crate::inspect::TaskQuery { key, ..Default::default() };
+        sleep(SECOND / 2).await;
+        assert_eq!(b.tasks(&query).await.unwrap().tasks.len(), 6);
         a.pause_all(Target::key(KEY).unwrap(), "unpaid").await.unwrap();
         sleep(SECOND * 5).await;
         a.leave().await.unwrap();
         sleep(SECOND * 5).await;
         assert_eq!(work.seen(), (2, 2));
-        let key = Some(Name::new("customer/7~children-2").unwrap());
-        let query = crate::inspect::TaskQuery { key, ..Default::default() };
         let transcodes = b.tasks(&query).await.unwrap().tasks;
         assert_eq!(transcodes.len(), 6);
         for task in transcodes {

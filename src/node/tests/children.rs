@@ -3,8 +3,9 @@
 use std::sync::atomic::AtomicU64;
 
 use super::*;
+use crate::Retry;
 use crate::error::{Error, Result};
-use crate::{ChildError, Retry};
+use crate::errors::ChildError;
 
 #[derive(Clone, Default)]
 struct Gate {

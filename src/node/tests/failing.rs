@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 
 use super::*;
 use crate::clock::{Clock, SystemClock};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::time::Time;
 
 /// Counts its steps where a test can see them.

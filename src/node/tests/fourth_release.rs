@@ -204,7 +204,7 @@ fn controls_and_questions_are_read_and_written_alike() {
         retention: Duration::from_secs(60),
         checkpointed: false,
         pinned: false,
-        in_ledger: false,
+        in_store: false,
         was_quiet: false,
         is_closed_actor: false,
         is_resolved: false,

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::*;
-use crate::{MailError, NodeOrder};
+use crate::errors::MailError;
+use crate::nodes::NodeOrder;
 
 const ROOMS: usize = 12;
 

@@ -5,8 +5,8 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::key::Key;
 use crate::link::{Class, LinkConfig, LinkEvent, LinkLimits, Links};
+use crate::messaging::Routers;
 use crate::node::wire::{self, Wire};
-use crate::post::Offices;
 use crate::rules::ids::{NodeId, SessionId};
 use crate::rules::message::Message;
 
@@ -35,7 +35,7 @@ pub(super) async fn link_to(node: &Node) -> (SessionId, Links, mpsc::Receiver<Li
         advertised_within: Vec::new(),
         clock: Arc::new(TokioClock),
         network: Arc::new(MemoryNetwork),
-        mail: Arc::new(Offices::default()),
+        mail: Arc::new(Routers::default()),
     };
     let links = Links::start(config, sender).await.unwrap();
     links.keep_linked(node.session(), node.address());

@@ -1,7 +1,7 @@
 //! Listing and steering tasks without their type, and the history.
 
 use super::*;
-use crate::inspect::{Happened, History, HistoryQuery, Sort, TaskInfo, TaskQuery, Unanswered};
+use crate::inspect::{Happened, History, HistoryQuery, Sort, TaskInfo, TaskQuery};
 use crate::rules::ids::NodeId;
 
 pub(super) const ENDLESS: CountTo = CountTo { end: u64::MAX, pause_ms: 20 };

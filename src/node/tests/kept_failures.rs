@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicU64;
 
 use super::*;
 use crate::error::{Error, Result};
+use crate::errors::{HandleError, OutputError};
 use crate::store::MemoryStore;
-use crate::{HandleError, OutputError};
 
 /// With so few names, a node keeps no end whole.
 const RETIRES: usize = 19;
@@ -178,7 +178,7 @@ async fn the_first_screen_reports_evicted_failures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ledger_keeps_a_failure_until_a_week_after_its_dismissal() {
+async fn a_store_keeps_a_failure_until_a_week_after_its_dismissal() {
     for retention in [None, Some(DAY * 7)] {
         let store = MemoryStore::with_clock(Arc::new(TokioClock));
         let import = Import { retention, ..Import::default() };

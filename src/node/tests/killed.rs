@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::net::{Datagrams, Listener, Network, NetworkLimits, Stream};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -14,7 +14,7 @@ use crate::rules::branch::{Header, Position};
 use crate::rules::claim::{Claim, DesiredState, Phase, RunCommand, UnreadableBy};
 use crate::rules::deaths::Deaths;
 use crate::rules::ids::Name;
-use crate::rules::io::{Cause, Gone};
+use crate::rules::interface::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::limits;
 use crate::rules::message::{
@@ -68,7 +68,7 @@ fn answers(phase: Phase, verdict: Verdict, past: NameHistory) -> Message {
         known_claims: known,
         newest_copy: None,
         only_copy_hash: None,
-        testimony: None,
+        crash_report: None,
         history: past,
         deaths: Deaths::default(),
     };
@@ -193,7 +193,7 @@ fn question(task: &str) -> Question {
         claim: claim(task, 1, Phase::Claimed),
         spec: spec(task, 1),
         previous_owner: None,
-        needs_testimony: false,
+        needs_crash_report: false,
     }
 }
 
@@ -293,8 +293,8 @@ fn no_frame_is_of_a_kind_that_the_first_release_does_not_know() {
         (words(Message::deserialize), messages),
         (words(Wire::deserialize), "c n v q a x h e m d w"),
         (words(names::Message::deserialize), "h d q r w y p k l s"),
-        (words(crate::post::Letter::deserialize), "p a t r v m"),
-        (words(crate::post::Purpose::deserialize), "k r c e f m"),
+        (words(crate::messaging::WireMessage::deserialize), "p a t r v m"),
+        (words(crate::messaging::Purpose::deserialize), "k r c e f m"),
     ] {
         assert_eq!(
             today, first,
@@ -406,7 +406,7 @@ fn no_limit_is_above_that_of_a_release_that_may_be_in_the_cluster() {
 #[test]
 fn every_enum_that_nodes_send_each_other_says_how_unknown_variants_are_read() {
     // Frames themselves: an unknown one is dropped whole, and is sent to nobody who does not know it.
-    let frames = ["Message", "Wire", "Letter", "Purpose", "InboxRequest"];
+    let frames = ["Message", "Wire", "WireMessage", "Purpose", "InboxRequest"];
     // These are in a user's query or its answer, or in what is read from a stopped node's directory: no node sends them to another.
     let unsent = ["Sort", "Window", "BulkCommand", "NameKind", "AtStart"];
     // These are in the state of a flow or an actor, which a build that cannot read it leaves to another (Rule 31).

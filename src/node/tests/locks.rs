@@ -5,8 +5,9 @@ use std::sync::atomic::AtomicU64;
 
 use super::*;
 use crate::clock::Clock;
+use crate::errors::LockError;
+use crate::names::Held;
 use crate::rules::time::Time;
-use crate::{Held, LockError};
 
 /// A clock that jumps ahead, as it does for a process that was stopped.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use super::*;
 use crate::registry::TaskEvent;
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 
 const TASKS: usize = 60;
 

@@ -429,7 +429,7 @@ async fn after_an_operators_word_no_call_waits_until_the_survivor_has_been_alone
         let c = cluster.node("c");
         assert_eq!(till(c, 1).await.unwrap(), 1);
         ["a", "b"].into_iter().for_each(|id| cluster.set_cut(id, true));
-        until("the loss is noticed", || !c.local().board.has_majority()).await;
+        until("the loss is noticed", || !c.local().shared_state.has_majority()).await;
         c.order("c", NodeOrder::StopWaiting).await.unwrap();
         assert_eq!(c.get::<Till>("till").ask::<_, u64>(10_u64).await.unwrap(), 11, "{owner}");
     }

@@ -66,7 +66,6 @@ mod kept_failures;
 mod killed;
 mod large;
 mod later;
-mod ledger;
 mod locks;
 mod logging;
 mod manifests;
@@ -115,6 +114,7 @@ mod unstoppable;
 mod using;
 mod values;
 mod watching;
+mod with_store;
 mod yielding;
 
 const SOON: Duration = Duration::from_secs(30);

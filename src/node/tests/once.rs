@@ -186,7 +186,7 @@ async fn a_node_that_has_just_been_reconnected_finds_a_retired_run() {
         let [fails, again, enqueues] = [1, 2, 4].map(|bit| case & bit != 0);
         let (nodes, plug, runs) = end_behind_a_partition(fails).await;
         plug.set_cut(false);
-        let (node, mut views) = (&nodes[0], nodes[0].local().board.views());
+        let (node, mut views) = (&nodes[0], nodes[0].local().shared_state.views());
         views.wait_for(|view| view.peers.iter().any(|it| it.gone.is_none())).await.unwrap();
         assert_eq!(node.whereis("job"), None);
         let task = match (enqueues, again) {

@@ -7,7 +7,7 @@ use crate::Key;
 use crate::checkpoint::testing::session;
 use crate::net::Network;
 use crate::node::control::Control;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::record::NodeRecord;
 
 #[tokio::test(start_paused = true)]

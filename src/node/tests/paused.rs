@@ -244,7 +244,7 @@ impl Case {
         ready(node).await
     }
 
-    async fn start<T: crate::Job>(&self, args: T::Args) -> Handle<T> {
+    async fn start<T: crate::tasks::Job>(&self, args: T::Args) -> Handle<T> {
         self.node.enqueue("t", args, Enqueue::default().key("customer").unwrap()).await.unwrap()
     }
 

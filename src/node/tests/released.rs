@@ -17,11 +17,11 @@ use crate::rules::claim::{
 };
 use crate::rules::deaths::{Death, Deaths};
 use crate::rules::ids::{Kind, Label, NodeId};
-use crate::rules::io::{Cause, Gone};
+use crate::rules::interface::{Cause, Gone};
 use crate::rules::lease::Epoch;
 use crate::rules::message::{
-    Answer as Reply, Message, NameHistory, Question, Refusal, Rejection, RelayedHeader, Testimony,
-    Verdict, Vote,
+    Answer as Reply, CrashReport, Message, NameHistory, Question, Refusal, Rejection,
+    RelayedHeader, Verdict, Vote,
 };
 use crate::rules::mode::{Mode, TakeoverTerms};
 use crate::rules::names::{Message as Registrar, Meta, Scope, WireRecord, Written};
@@ -189,16 +189,16 @@ fn fields_that_came_later_are_read_and_written_alike() {
         history: NameHistory::Known,
         deaths: known,
         only_copy_hash: Some(7),
-        testimony: None,
+        crash_report: None,
     };
-    let testimony = Some(Box::new(Testimony { strikes: 1, deaths: answer.deaths.clone() }));
-    let answers = vec![Reply { testimony, ..answer.clone() }];
+    let crash_report = Some(Box::new(CrashReport { strikes: 1, deaths: answer.deaths.clone() }));
+    let answers = vec![Reply { crash_report, ..answer.clone() }];
     let claim = Claim { retried_epoch: Some(Epoch(2)), ..claim("t", 4, Phase::Claimed) };
     let asks = vec![Question {
         claim,
         spec: spec("t", 1),
         previous_owner: Some(session("a")),
-        needs_testimony: true,
+        needs_crash_report: true,
     }];
     check_wire(
         "testimonies",
@@ -267,7 +267,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         newest_copy: Some(position(2, 9)),
         history: past,
         only_copy_hash: None,
-        testimony: None,
+        crash_report: None,
         deaths: Default::default(),
     };
     let held = Verdict::Held(Box::new(claim("t", 4, Phase::Running)));
@@ -327,7 +327,7 @@ fn messages_of_the_first_release_are_read_and_written_alike() {
         claim: full_claim(),
         spec: full_spec(),
         previous_owner: Some(session("a")),
-        needs_testimony: false,
+        needs_crash_report: false,
     };
     check_wire(
         "messages",
@@ -554,7 +554,7 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         retention: Duration::from_secs(1),
         checkpointed: false,
         pinned: false,
-        in_ledger: false,
+        in_store: false,
         was_quiet: false,
         is_closed_actor: false,
         is_resolved: false,
@@ -569,8 +569,8 @@ fn tombstones_and_their_messages_are_read_and_written_alike() {
         nodes: Some(Box::default()),
         progress: Some(Progress { done: 1, total: 2, note: "half".into() }),
     });
-    let (phase, checkpointed, pinned, in_ledger) = (Phase::Failed, true, true, true);
-    let full = Tombstone { phase, checkpointed, pinned, in_ledger, body, ..expired.clone() };
+    let (phase, checkpointed, pinned, in_store) = (Phase::Failed, true, true, true);
+    let full = Tombstone { phase, checkpointed, pinned, in_store, body, ..expired.clone() };
     let up_to = Some(Duration::from_secs(9));
     check_wire(
         "tombstones",

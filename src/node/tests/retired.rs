@@ -3,10 +3,11 @@
 use std::sync::atomic::AtomicU64;
 
 use super::*;
+use crate::Retry;
 use crate::error::{Error, Result};
+use crate::errors::{HandleError, OutputError};
 use crate::registry::TaskEvent;
 use crate::rules::archive::BUCKETS;
-use crate::{HandleError, OutputError, Retry};
 
 #[derive(Clone, Default)]
 struct Shared {

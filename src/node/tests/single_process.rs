@@ -1,8 +1,9 @@
 //! `NodeBuilder::single_process`, with the default timing.
 
 use super::*;
+use crate::Timing;
+use crate::errors::StartError;
 use crate::store::MemoryStore;
-use crate::{StartError, Timing};
 
 fn single(id: &str) -> NodeBuilder {
     builder(id, Seeds::None, Arc::default()).timing(Timing::default()).single_process()

@@ -122,12 +122,12 @@ impl Task for Middle {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Keeps {
-    Ledger,
+    Store,
     Queue,
     Nothing,
 }
 
-const ALL: [Keeps; 3] = [Keeps::Ledger, Keeps::Queue, Keeps::Nothing];
+const ALL: [Keeps; 3] = [Keeps::Store, Keeps::Queue, Keeps::Nothing];
 
 struct Agency {
     keeps: Keeps,
@@ -154,7 +154,7 @@ impl Agency {
         let node = builder(id, seeds_of(self.nodes.first()), Arc::default());
         let node = node.task(Trip(self.effects.clone(), self.run_timeout)).task(Middle);
         let node = match self.keeps {
-            Keeps::Ledger => node.store(self.store.clone()),
+            Keeps::Store => node.store(self.store.clone()),
             Keeps::Queue => node.queue(),
             Keeps::Nothing => node,
         };
@@ -318,7 +318,7 @@ async fn an_undo_that_gives_up_waits_for_the_operator() {
             owner.drain().await;
             owner.leave().await.unwrap();
             // The store hands a run without a holder out again once a minute.
-            sleep(if keeps == Keeps::Ledger && remedy == "resume" {
+            sleep(if keeps == Keeps::Store && remedy == "resume" {
                 70 * SECOND
             } else {
                 5 * SECOND
@@ -391,7 +391,7 @@ async fn a_new_run_follows_the_undos_of_a_cancelled_or_failed_run() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follow_up_outlasts_the_undos_of_a_run_that_fails_after_it_was_enqueued() {
-    for keeps in [Keeps::Ledger, Keeps::Queue] {
+    for keeps in [Keeps::Store, Keeps::Queue] {
         let agency = Agency::new(keeps, None).await;
         agency.start(Then::Fail).await;
         sleep(SECOND / 2).await;
@@ -465,7 +465,7 @@ async fn the_cancel_of_a_task_without_undos_has_its_children_undone() {
 async fn a_copy_ends_with_the_final_failure_of_the_other_side_of_a_partition() {
     use crate::node::control::Control;
     use crate::rules::claim::{DesiredState, RunCommand};
-    use crate::rules::io::Event;
+    use crate::rules::interface::Event;
 
     let agency = Agency::new(Keeps::Nothing, None).await;
     agency.book(Then::Sleep).await;

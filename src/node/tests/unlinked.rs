@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use super::*;
-use crate::MailError;
+use crate::errors::MailError;
 use crate::net::{Datagrams, Listener, Network, Stream};
 
 /// No stream is opened before it is told to let them pass.

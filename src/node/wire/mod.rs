@@ -18,8 +18,8 @@ use crate::inspect::log::{Page, Seen};
 pub(super) use crate::msgpack::{decode, decode_next, encode};
 use crate::rules::archive::Tombstone;
 use crate::rules::branch::{Position, Progress};
+use crate::rules::forward_compat::grows;
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::later::grows;
 use crate::rules::limits;
 use crate::rules::machine::LastRun;
 use crate::rules::message::{InvalidMessage, Message};
@@ -268,7 +268,7 @@ mod tests {
     use crate::rules::claim::{Claim, Phase, Spec};
     use crate::rules::deaths::Deaths;
     use crate::rules::ids::{Kind, NodeId, SessionId};
-    use crate::rules::io::Gone;
+    use crate::rules::interface::Gone;
     use crate::rules::lease::Epoch;
     use crate::rules::message::{
         Answer as Reply, NameHistory, Question, Rejection, RelayedHeader, Verdict,
@@ -455,7 +455,7 @@ mod tests {
                     deaths: Deaths::default(),
                     newest_copy: None,
                     only_copy_hash: None,
-                    testimony: None,
+                    crash_report: None,
                     history: NameHistory::Known,
                     name: name.clone(),
                     epoch: Epoch(1),
@@ -472,7 +472,7 @@ mod tests {
                     claim: claim(0, 0),
                     spec: spec(0),
                     previous_owner: None,
-                    needs_testimony: false
+                    needs_crash_report: false
                 };
                 count
             ],

@@ -15,8 +15,8 @@ use crate::inspect::{
 use crate::registry::TaskState;
 use crate::rules::archive::Tombstone;
 use crate::rules::controls::Settings;
+use crate::rules::forward_compat::{self, grows};
 use crate::rules::ids::{Kind, Name, NodeId, SessionId};
-use crate::rules::later::{self, grows};
 use crate::rules::limits;
 use crate::rules::rates::{Permits, Rate};
 use crate::store::Sample;
@@ -113,7 +113,7 @@ pub(crate) struct Brief {
     pub(crate) report: NodeReport,
     /// How many tasks it holds.
     pub(crate) tasks: usize,
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub(crate) stop: Verdict,
     pub(crate) stop_text: String,
     /// How many troubles it has, listed or not.
@@ -167,9 +167,9 @@ grows!(NodeOrder, "later");
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct OwnCount {
     pub(crate) kind: Kind,
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub(crate) state: TaskState,
-    #[serde(deserialize_with = "later::known")]
+    #[serde(deserialize_with = "forward_compat::known")]
     pub(crate) rest: Rest,
     pub(crate) tasks: u32,
 }

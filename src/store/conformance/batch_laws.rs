@@ -6,7 +6,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::laws::{Checked, RUN, end, expect, keep};
-use super::ledger_laws::{CANCEL, Case, HOUR};
+use super::row_laws::{CANCEL, Case, HOUR};
 use crate::rules::ids::Name;
 use crate::rules::rates::{Permits, Rate};
 use crate::store::{Action, Command, Enqueue, Poll, Store, StoreError, StoredSignal, Watched};

@@ -1,7 +1,7 @@
 //! The laws of crashes and quarantines: revisions and waits.
 
 use super::laws::{Checked, RUN, expect, keep};
-use super::ledger_laws::Case;
+use super::row_laws::Case;
 use crate::store::{Action, Answer, Held, MAX_DEATHS, Poll, Status, Store, Write, Written};
 
 pub(super) async fn check(store: &dyn Store) -> Checked {

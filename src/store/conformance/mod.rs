@@ -13,12 +13,12 @@
 
 mod batch_laws;
 mod crash_laws;
-mod dice;
+mod generator;
 mod laws;
-mod ledger_laws;
 mod model;
 mod operator_laws;
 mod poll_claim_laws;
+mod row_laws;
 mod session_laws;
 mod signal_laws;
 mod undo_laws;
@@ -48,7 +48,7 @@ impl From<StoreError> for Violation {
 /// The error names the violated law, or the seed and the request that got a wrong answer.
 pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation> {
     laws::check(store).await?;
-    ledger_laws::check(store).await?;
+    row_laws::check(store).await?;
     operator_laws::check(store).await?;
     version_laws::check(store).await?;
     undo_laws::check(store).await?;
@@ -61,8 +61,8 @@ pub async fn check(store: &dyn Store, seeds: Range<u64>) -> Result<(), Violation
     Ok(())
 }
 
-impl From<crate::InvalidName> for Violation {
-    fn from(error: crate::InvalidName) -> Self {
+impl From<crate::rules::ids::InvalidName> for Violation {
+    fn from(error: crate::rules::ids::InvalidName) -> Self {
         Self(error.to_string())
     }
 }

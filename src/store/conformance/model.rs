@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use super::Violation;
-use super::dice::{ABOVE_ANY_TIME, Dice};
+use super::generator::{ABOVE_ANY_TIME, RequestGenerator};
 use crate::rules::ids::Name;
 use crate::rules::lease::Epoch;
 use crate::store::versions::{FIRST_TIMED, command_of};
@@ -27,26 +27,27 @@ enum Request {
 
 pub(super) async fn compare(store: &dyn Store, seed: u64) -> Result<(), Violation> {
     let (model, mut epochs) = (MemoryStore::default(), Epochs::default());
-    let mut dice = Dice::new(seed);
+    let mut generator = RequestGenerator::new(seed);
     // The last successful claim of each name: its session, and its right in the store.
     let mut claims = BTreeMap::<Name, (String, Held)>::new();
     for number in 0..REQUESTS {
-        let (mut session, name) = (dice.session(), dice.name()?);
+        let (mut session, name) = (generator.session(), generator.name()?);
         // Mostly the run that the record has: requests of any other are all refused.
-        let known = model.read(&name).await?.map(|record| record.run).filter(|_| dice.below(5) > 0);
-        let run = known.unwrap_or_else(|| dice.run(number));
-        let request = match dice.below(11) {
-            0 => Request::Poll(dice.poll()?),
-            1..6 => Request::Write(Write { name: name.clone(), run, change: dice.change()? }),
-            6 => Request::List(dice.filter()?),
-            7 if dice.below(3) == 0 => Request::Control(dice.control()?),
-            7 => Request::CommandAll(dice.filter()?, dice.bulk_action()),
+        let known =
+            model.read(&name).await?.map(|record| record.run).filter(|_| generator.below(5) > 0);
+        let run = known.unwrap_or_else(|| generator.run(number));
+        let request = match generator.below(11) {
+            0 => Request::Poll(generator.poll()?),
+            1..6 => Request::Write(Write { name: name.clone(), run, change: generator.change()? }),
+            6 => Request::List(generator.filter()?),
+            7 if generator.below(3) == 0 => Request::Control(generator.control()?),
+            7 => Request::CommandAll(generator.filter()?, generator.bulk_action()),
             _ => {
                 let claim = claims.get(&name);
                 session = claim.map_or(session, |(by, _)| by.clone());
-                let (action, version) = match dice.versioned() {
+                let (action, version) = match generator.versioned() {
                     Some((action, version)) => (action, Some(version)),
-                    None => (dice.action(claim.map(|(_, held)| *held))?, None),
+                    None => (generator.action(claim.map(|(_, held)| *held))?, None),
                 };
                 Request::Command(Command { version, ..Command::new(name.clone(), run, action) })
             }
@@ -64,9 +65,9 @@ pub(super) async fn compare(store: &dyn Store, seed: u64) -> Result<(), Violatio
         if model.list(&parents).await?.runs.iter().any(|it| cancels(&it.name)) {
             continue;
         }
-        let (mut answer, found) = ask(store, &session, &request, &name, &dice).await?;
+        let (mut answer, found) = ask(store, &session, &request, &name, &generator).await?;
         let (models, expected) =
-            ask(&model, &session, &epochs.for_model(&request), &name, &dice).await?;
+            ask(&model, &session, &epochs.for_model(&request), &name, &generator).await?;
         if let Request::Write(Write { change: Change::Claim(claim), .. }) = &request
             && let Some(Answer::Holds(epoch) | Answer::HoldsFrom(epoch, _)) = answer
         {
@@ -82,7 +83,7 @@ pub(super) async fn compare(store: &dyn Store, seed: u64) -> Result<(), Violatio
         }
     }
     // The pauses of many seeds would exceed the store's limit.
-    for target in dice.targets()? {
+    for target in generator.targets()? {
         store.control(&ControlChange::Resume(target)).await?;
     }
     Ok(())
@@ -94,7 +95,7 @@ async fn ask(
     session: &str,
     request: &Request,
     name: &Name,
-    dice: &Dice,
+    generator: &RequestGenerator,
 ) -> Result<(Option<Answer>, String), Violation> {
     let answers = match request {
         Request::Write(write) => store.write(session, "", slice::from_ref(write)).await?.answers,
@@ -102,7 +103,7 @@ async fn ask(
         Request::Poll(poll) => return Ok((None, polled(store, session, poll).await?)),
         Request::List(filter) => {
             let (listing, mut counts) = (store.list(filter).await?, store.counts().await?);
-            let kind = dice.kind()?;
+            let kind = generator.kind()?;
             counts.retain(|count| count.kind == kind);
             counts.sort_by_key(|count| count.state);
             // One is an estimate, and the other depends on the store's clock.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::laws::{Checked, checkpoint, expect, keep};
-use super::ledger_laws::{CANCEL, Case, HOUR, failure};
+use super::row_laws::{CANCEL, Case, HOUR, failure};
 use crate::clock::{Clock, SystemClock};
 use crate::rules::controls::{ControlChange, Controls, Target};
 use crate::rules::rates::{Permits, Rate};

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::laws::{Checked, expect, keep};
-use super::ledger_laws::Case;
+use super::row_laws::Case;
 use crate::store::{Answer, Change, Enqueue, Held, Poll, Polled, Store, Write};
 
 /// A run whose time is later than any failover.

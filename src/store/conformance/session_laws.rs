@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::laws::{Checked, RUN, checkpoint, expect, keep};
-use super::ledger_laws::{Case, HOUR};
+use super::row_laws::{Case, HOUR};
 use crate::store::{Action, Change, Checkpoint, End, Filter, Poll, Report, Store};
 
 pub(super) async fn check(store: &dyn Store) -> Checked {

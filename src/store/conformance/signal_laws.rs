@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::laws::{Checked, RUN, checkpoint, expect};
-use super::ledger_laws::{CANCEL, Case, HOUR};
+use super::row_laws::{CANCEL, Case, HOUR};
 use crate::rules::ids::Name;
 use crate::store::{
     Action, Answer, Change, Claim, Command, End, Held, MAX_INBOX_BYTES, Sleep, Status, Store,

@@ -2,7 +2,7 @@
 
 use super::Violation;
 use super::laws::{Checked, RUN, expect};
-use super::ledger_laws::{CANCEL, Case, HOUR};
+use super::row_laws::{CANCEL, Case, HOUR};
 use crate::checkpoint::envelope;
 use crate::rules::branch::{Header, Position};
 use crate::rules::controls::{ControlChange, Target};

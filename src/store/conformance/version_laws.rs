@@ -2,7 +2,7 @@
 
 use super::Violation;
 use super::laws::{Checked, RUN, checkpoint, expect};
-use super::ledger_laws::{CANCEL, Case, HOUR, failure};
+use super::row_laws::{CANCEL, Case, HOUR, failure};
 use crate::rules::claim::RunCommand;
 use crate::store::versions::command_of;
 use crate::store::{

@@ -19,9 +19,8 @@ const NOTICE_TTL_MS: u64 = 600_000;
 
 impl Tables {
     pub(super) fn assign(&mut self, session: &str, poll: &Poll) -> Polled {
-        let mut assigned = Polled::default();
-        assigned.generation = self.epochs.generation;
-        assigned.controls_version = self.controls_version;
+        let (generation, controls_version) = (self.epochs.generation, self.controls_version);
+        let mut assigned = Polled { generation, controls_version, ..Polled::default() };
         self.promote_follow_ups();
         assigned.unread = self.settle_signals();
         self.note_session(session, poll);

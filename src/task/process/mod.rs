@@ -29,7 +29,7 @@ impl Cx {
     /// The child and its descendants are killed with SIGKILL at the first of these events:
     ///
     /// - The step returns, fails, panics, times out or is dropped, wherever the [`ChildProcess`] is
-    ///   by then. In a [`Run`](crate::Run) or a flow's step, the child lives through checkpoints.
+    ///   by then. In a [`Run`](crate::tasks::Run) or a flow's step, the child lives through checkpoints.
     /// - The `ChildProcess` is dropped.
     /// - The node's process dies, even from SIGKILL.
     ///

@@ -13,19 +13,19 @@ use tracing::Instrument;
 
 use super::{Entry, Launch, Runner};
 use crate::error::Error;
+use crate::messaging::{Inbox, ServingStateOwner};
 use crate::mutex::Mutex;
-use crate::post::{DeskOwner, Inbox};
-use crate::rules::io::{Event, Outcome};
+use crate::rules::interface::{Event, Outcome};
 use crate::rules::time::Time;
 use crate::task::activity::{Account, SharedAccount};
-use crate::task::capacity::Habit;
-use crate::task::commands::{Gate, LoopCommands, Wires};
+use crate::task::capacity::YieldHistory;
+use crate::task::checkpoint_chain::CheckpointChain;
+use crate::task::commands::{Gate, LoopChannels, LoopCommands};
 use crate::task::cx::Shared;
 use crate::task::erased::KindSettings;
-use crate::task::hold::Hold;
 use crate::task::kinds::Registered;
-use crate::task::line::Line;
 use crate::task::polls::Polls;
+use crate::task::row_lease::RowLease;
 use crate::task::task_loop::TaskLoop;
 use crate::task::{Cx, signals};
 
@@ -51,7 +51,7 @@ impl Runner {
             Gate::new(mode, self.config.closure_grace, permit, commands, Arc::clone(clock))
         });
         let stopping = CancellationToken::new();
-        let owner = DeskOwner {
+        let owner = ServingStateOwner {
             stopping: stopping.clone(),
             name: spec.name.clone(),
             run: spec.run.uuid,
@@ -82,7 +82,7 @@ impl Runner {
             processes: Default::default(),
             polls: Polls::default(),
             quiet: Mutex::new(arrival.filter(|it| it.is_quiet).map(|_| self.events.clone())),
-            inbox: Inbox::new(Arc::clone(&self.config.office), owner),
+            inbox: Inbox::new(Arc::clone(&self.config.router), owner),
             inboxes: signals::inboxes(&self.config.inboxes, arrival.map(|it| &it.client)),
             queue: self.config.queue.clone().filter(|_| may_be_queued),
             reader: OnceLock::new(),
@@ -107,11 +107,11 @@ impl Runner {
         let now = self.config.clock.boot();
         let shared = self.new_shared(&launch, &kind.settings, &commands, now);
         let Launch { spec, lease, from, lineage, seq, past, arrival } = launch;
-        let hold = arrival.map(|arrival| {
-            Hold::new(arrival, spec.clone(), commands.clone(), shared.stopping.clone())
+        let row_lease = arrival.map(|arrival| {
+            RowLease::new(arrival, spec.clone(), commands.clone(), shared.stopping.clone())
         });
-        let wires = Wires {
-            hold: hold.clone(),
+        let channels = LoopChannels {
+            row_lease: row_lease.clone(),
             commands: commands_rx,
             permit: self.permit.subscribe(),
             step_gate: Arc::clone(&self.step_gate),
@@ -133,13 +133,14 @@ impl Runner {
         let cx = Cx::new(Arc::clone(&shared), lease.clone(), seq);
         let writing = (self.config.revision.clone(), self.config.throttle);
         let mode = kind.settings.mode.unwrap_or(self.config.mode);
-        let readers = (self.overdue.depositor(mode), Arc::clone(shared.inbox.desk()));
-        let mut line = Line::new(spec.clone(), lease, from, lineage, seq, writing, readers);
+        let readers = (self.overdue.depositor(mode), Arc::clone(shared.inbox.serving_state()));
+        let mut line =
+            CheckpointChain::new(spec.clone(), lease, from, lineage, seq, writing, readers);
         line.begin(now);
         line.commit_closely(now + past.closely, now + past.proof);
         let (over, told) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
         let may_protect = kind.erased.is_flow() || kind.settings.uninterrupted_for.is_some();
-        let task = TaskLoop::new(spec, kind, cx, line, wires, past, &self.config);
+        let task = TaskLoop::new(spec, kind, cx, line, channels, past, &self.config);
         let whole = supervised(
             task,
             Arc::clone(&shared),
@@ -149,8 +150,18 @@ impl Runner {
         );
         let whole = shared.polls.watch(whole.instrument(span));
         let handle = Some(AbortOnDropHandle::new(self.config.handle.spawn(whole)));
-        let (habit, watched) = (Habit::default(), may_protect.then(Box::default));
-        Entry { shared, commands, hold, over, told, is_handled: false, habit, watched, handle }
+        let (yield_history, watched) = (YieldHistory::default(), may_protect.then(Box::default));
+        Entry {
+            shared,
+            commands,
+            row_lease,
+            over,
+            told,
+            is_handled: false,
+            yield_history,
+            watched,
+            handle,
+        }
     }
 }
 
@@ -180,7 +191,7 @@ async fn supervised(
     };
     shared.life.cancel();
     if !matches!(*last, Event::Ended { .. }) {
-        shared.inbox.desk().ended(false);
+        shared.inbox.serving_state().ended(false);
     }
     shared.inbox.close();
     // The machine counts a task until its end is published. So a task that has given up its slot for its

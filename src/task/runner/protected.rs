@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Runner;
 use crate::rules::ids::Name;
-use crate::rules::io::Stop;
+use crate::rules::interface::Stop;
 use crate::rules::lease::Epoch;
 use crate::task::protection::Protected;
 

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::Runner;
 use crate::rules::ids::Name;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::lease::Epoch;
 use crate::task::commands::Halt;
 

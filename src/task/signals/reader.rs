@@ -31,7 +31,7 @@ pub(crate) trait Inboxes: Send + Sync {
     async fn consume(&self, of: &Spec, ids: &[i64]) -> Result<(), String>;
 
     /// Names the unconsumed signals that count as read if the run ends now. Returns once the run may
-    /// end. A store learns of them through the task's `Hold` instead.
+    /// end. A store learns of them through the task's `RowLease` instead.
     async fn note_last_reads(&self, _of: &Spec, _ids: Vec<i64>) {}
 
     /// Whether a task on the nodes keeps signals of this name or run, which a store would lack.

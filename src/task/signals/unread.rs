@@ -17,6 +17,5 @@ pub(crate) fn report_unread(task: &Name, kind: Option<&Kind>, signals: usize) {
     }
     let kind = kind.map(ToString::to_string).unwrap_or_default();
     tracing::warn!(target: "handover::task", name = ?task, kind, signals, "the run has ended with unread signals");
-    metrics::counter!("handover_unread_signals_total", "kind" => kind)
-        .increment(signals as u64);
+    metrics::counter!("handover_unread_signals_total", "kind" => kind).increment(signals as u64);
 }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::TaskLoop;
 use crate::error::{Error, Result};
-use crate::post::MAX_BODY;
+use crate::messaging::MAX_BODY;
 use crate::rules::actors::DELETED_OUTPUT;
-use crate::rules::io::Outcome;
+use crate::rules::interface::Outcome;
 
 /// The longest state that fits into the answer to a read.
 pub(crate) const MAX_ACTOR_STATE: usize = MAX_BODY - 128;
@@ -17,10 +17,10 @@ impl TaskLoop {
     /// Call it once the loop has its checkpoint.
     pub(super) fn prepare_actor(&self) {
         let Some(actor) = self.settings.actor else { return };
-        let first = self.line.stepped().map(|(it, state)| (it.state_version, state.clone()));
+        let first = self.chain.stepped().map(|(it, state)| (it.state_version, state.clone()));
         // The loop may continue a sleep, and return to the store without a step.
         let note = first.as_ref().and_then(|(_, state)| (actor.dead_letters_note)(state));
-        self.line.desk().keep_saved_states(first);
+        self.chain.serving_state().keep_saved_states(first);
         let mut account = self.cx.shared().account.lock();
         (account.follows_crash, account.dead_letters) =
             (self.waits.is_some(), note.map(Into::into));
@@ -32,13 +32,13 @@ impl TaskLoop {
     /// A message has made the state too large to read. A state that already was may stay so.
     pub(super) fn review_actor_state(&self, (version, state): &(u32, Bytes)) -> Result<()> {
         let Some(actor) = self.settings.actor else { return Ok(()) };
-        let before = match self.line.stepped() {
+        let before = match self.chain.stepped() {
             Some((header, _)) if header.state_version != *version => return Ok(()),
             before => before.map(|(_, state)| state),
         };
         if before == Some(state) {
-            self.line.desk().note_unchanged(self.line.seq());
-        } else if state.len() > MAX_ACTOR_STATE && self.line.desk().has_unkept_call() {
+            self.chain.serving_state().note_unchanged(self.chain.seq());
+        } else if state.len() > MAX_ACTOR_STATE && self.chain.serving_state().has_unkept_call() {
             let len = (actor.state_len)(state);
             if len > MAX_ACTOR_STATE && len > before.map_or(0, |it| (actor.state_len)(it)) {
                 return Err(Error::retry(format!(

@@ -11,7 +11,7 @@ use super::waits::MIN_REPORTED_WAIT;
 use crate::error::{Error, one_line};
 use crate::rules::branch::Wait;
 use crate::rules::claim::{Claim, RetryDelay};
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::limits;
 
 /// An attempt that waits for input for this long has reached its source.
@@ -25,10 +25,10 @@ impl TaskLoop {
         delay: Duration,
         is_requested: bool,
     ) -> Sleep {
-        let sleep = Sleep::until(self.wires.now() + delay);
+        let sleep = Sleep::until(self.channels.now() + delay);
         let backoff = RetryDelay {
             seq: self.failures.at,
-            began_ms: self.wires.clock.wall_ms(),
+            began_ms: self.channels.clock.wall_ms(),
             ms: Wait::new(delay, false).ms,
             is_requested,
             error: limits::clipped(one_line(error), Claim::MAX_NOTE),
@@ -39,9 +39,11 @@ impl TaskLoop {
         if delay >= if is_requested { Wait::LONG } else { MIN_REPORTED_WAIT } {
             self.report_backoff().await;
             // Otherwise the header goes with the sleep or the commit that follows, or with the release.
-            let is_due = delay < Wait::LONG && self.line.is_small() && !self.line.is_uncommitted();
-            if let Some(hold) = self.wires.hold.as_ref().filter(|_| is_due) {
-                hold.keep(self.line.checkpoint().as_ref().map(|(header, state)| (header, state)));
+            let is_due =
+                delay < Wait::LONG && self.chain.is_small() && !self.chain.is_uncommitted();
+            if let Some(row_lease) = self.channels.row_lease.as_ref().filter(|_| is_due) {
+                row_lease
+                    .keep(self.chain.checkpoint().as_ref().map(|(header, state)| (header, state)));
             }
         }
         sleep
@@ -50,10 +52,10 @@ impl TaskLoop {
     /// Puts the last backoff into the task's claim, unless its step has succeeded since.
     pub(super) async fn report_backoff(&mut self) {
         let unreported = self.failures.unreported.take();
-        if let Some(backoff) = unreported.filter(|backoff| self.line.seq() <= backoff.seq) {
-            let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
+        if let Some(backoff) = unreported.filter(|backoff| self.chain.seq() <= backoff.seq) {
+            let (name, epoch) = (self.spec.name.clone(), self.chain.lease().epoch);
             let times = self.failures.in_a_row;
-            self.wires
+            self.channels
                 .send(Event::RetryDelay { name, epoch, failures: times, delay: backoff })
                 .await;
         }
@@ -62,8 +64,8 @@ impl TaskLoop {
     /// Continues the attempts of an earlier loop, by the claim or the checkpoint, whichever is later.
     /// Returns the rest of the delay, if there was one.
     pub(super) fn resume_backoff(&mut self) -> Option<Duration> {
-        let seq = self.line.seq();
-        let stored = self.line.kept().and_then(|(header, _)| {
+        let seq = self.chain.seq();
+        let stored = self.chain.kept().and_then(|(header, _)| {
             let Wait { ms, failures: failed, .. } =
                 header.wait.filter(|it| it.is_backoff || it.failures > 0)?;
             let (began_ms, is_requested) = (header.wall_ms, failed == 0);
@@ -81,9 +83,10 @@ impl TaskLoop {
         self.note_for_store(&backoff);
 
         let length = Duration::from_millis(backoff.ms);
-        let rest = Wait::new(length, false).remaining(backoff.began_ms, self.wires.clock.wall_ms());
+        let rest =
+            Wait::new(length, false).remaining(backoff.began_ms, self.channels.clock.wall_ms());
         let mut error = Some(backoff.error).filter(|error| !error.is_empty());
-        let (now, mut account) = (self.wires.now(), self.cx.shared().account.lock());
+        let (now, mut account) = (self.channels.now(), self.cx.shared().account.lock());
         if backoff.is_requested {
             let cause = error.take().unwrap_or_else(|| "the step asked for a delay".to_owned());
             account.postpone(now.back(length - rest), now + rest, cause);
@@ -108,7 +111,7 @@ impl TaskLoop {
             && self.failures.in_a_row > 0
             && self.pace.last >= RECOVERY_TIME
             && shared.account.lock().uses_idle
-            && !self.line.desk().blames_call();
+            && !self.chain.serving_state().blames_call();
         if !has_recovered {
             return;
         }
@@ -117,18 +120,18 @@ impl TaskLoop {
         self.failures.unreported = None;
         // Only a later state ends the failures in the task's claim and in a store.
         if self.open().is_ok() {
-            self.line.advance();
+            self.chain.advance();
             self.keep().unwrap_or_else(|_| self.fall_back());
         }
     }
 
     /// Has every later write of the kept state to the store carry the backoff.
     fn note_for_store(&mut self, backoff: &RetryDelay) {
-        let Some(hold) = &self.wires.hold else { return };
+        let Some(row_lease) = &self.channels.row_lease else { return };
         let failed = self.failures.in_a_row;
         let wait =
             Wait { ms: backoff.ms, reads_messages: false, failures: failed, is_backoff: true };
-        hold.note_backoff(self.line.seq(), backoff.began_ms, wait);
+        row_lease.note_backoff(self.chain.seq(), backoff.began_ms, wait);
         self.keep_initial_if_none();
     }
 }

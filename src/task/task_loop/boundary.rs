@@ -29,16 +29,16 @@ impl TaskLoop {
         }
         // The task keeps its place at the gate through the rounds of this loop.
         let (mut has_entered, mut delay) = (is_in_flight, None);
-        let desk = Arc::clone(self.cx.shared().inbox.desk());
+        let serving_state = Arc::clone(self.cx.shared().inbox.serving_state());
         loop {
-            let served = desk.change();
+            let served = serving_state.change();
             if let Some(sleep) = &mut asleep {
                 sleep.until = self.timeouts.cap(sleep.due);
             }
             let resume_at = asleep.map(|sleep| sleep.until);
             let (halt, commits_requested) = self.obey();
             self.confirm_signals();
-            let sleeps = resume_at.is_some_and(|at| at > self.wires.now());
+            let sleeps = resume_at.is_some_and(|at| at > self.channels.now());
             let pause = if sleeps || is_in_flight { None } else { self.cx.shared().paused_by() };
             let awaits_turn = !sleeps && self.turn.is_some();
             let is_idle = sleeps || pause.is_some() || awaits_turn;
@@ -67,8 +67,8 @@ impl TaskLoop {
             {
                 return Ok(Next::Store(*sleep));
             }
-            let pending = self.line.is_ahead() || self.line.is_uncommitted();
-            let due = pending && self.wires.now() >= self.line.due_at();
+            let pending = self.chain.is_ahead() || self.chain.is_uncommitted();
+            let due = pending && self.channels.now() >= self.chain.due_at();
             let held_by = self.held_by();
             let held = held_by.is_some();
             let is_ready = !is_idle && !held && steps_on;
@@ -84,20 +84,20 @@ impl TaskLoop {
             let rests = is_queued
                 || pause.is_some()
                 || awaits_turn
-                || resume_at.is_some_and(|at| self.wires.until(at) >= MIN_REPORTED_WAIT);
+                || resume_at.is_some_and(|at| self.channels.until(at) >= MIN_REPORTED_WAIT);
             let is_news = |waits: &&mut Waits| rests && waits.is_needed() && !waits.is_resting();
             if let Some(waits) = self.waits.as_deref_mut().filter(is_news) {
                 Box::pin(waits.begin()).await;
                 continue;
             }
-            let len = self.line.kept_len();
+            let len = self.chain.kept_len();
             if is_ready && !is_queued {
                 if let Some(waits) = self.waits.as_deref_mut().filter(|waits| waits.is_resting()) {
                     Box::pin(waits.end()).await;
                     continue;
                 }
                 if leaving && let Some(pause) = self.pace.next_pause() {
-                    let slot = self.wires.slots.reserve(&self.spec.name, len, urgency);
+                    let slot = self.channels.slots.reserve(&self.spec.name, len, urgency);
                     let is_reserved = Box::pin(timeout(pause, slot)).await.is_ok();
                     if is_reserved || self.must_stop() {
                         continue;
@@ -110,10 +110,10 @@ impl TaskLoop {
                 true => self.timeouts.run_ends(),
                 false => resume_at.filter(|_| sleeps),
             };
-            let commit_at = (pending && may_commit).then(|| self.line.due_at());
+            let commit_at = (pending && may_commit).then(|| self.chain.due_at());
             let timer = timer.into_iter().chain(commit_at).min();
             let store_at = asleep.and_then(|sleep| sleep.store_at).filter(|_| sleeps && !leaving);
-            let wait = timer.into_iter().chain(store_at).min().map(|at| self.wires.until(at));
+            let wait = timer.into_iter().chain(store_at).min().map(|at| self.channels.until(at));
             {
                 let mut account = self.cx.shared().account.lock();
                 (account.next, account.held) = (
@@ -130,12 +130,12 @@ impl TaskLoop {
             let awaits_signal = sleeps && asleep.is_some_and(|sleep| sleep.ends_on_signal);
             tokio::select! {
                 biased;
-                () = changed(&mut self.wires.commands) => {}
-                () = changed(&mut self.wires.permit), if held => {}
+                () = changed(&mut self.channels.commands) => {}
+                () = changed(&mut self.channels.permit), if held => {}
                 () = served, if commit_at.is_some() => {}
                 Some(()) = OptionFuture::from(delay.as_mut()) => delay = None,
                 Some(()) = OptionFuture::from(self.turn.as_mut()) => self.take_turn(),
-                () = self.wires.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
+                () = self.channels.slots.reserve(&self.spec.name, len, urgency), if leaving => {}
                 () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
                 () = self.cx.shared().pause_changed(pause.as_ref()), if pause.is_some() => {}
                 () = self.cx.shared().slot_handle.granted(), if is_queued => {}
@@ -149,26 +149,28 @@ impl TaskLoop {
     /// delayed, nor is the step with which a task resumes.
     fn enter_gate(&self) -> Option<BoxFuture<'static, ()>> {
         let is_urgent = || !self.pace.has_stepped() || self.cx.shared().inbox.was_read();
-        (!self.spec.kind.is_internal()).then(|| self.wires.step_gate.enter(is_urgent))?
+        (!self.spec.kind.is_internal()).then(|| self.channels.step_gate.enter(is_urgent))?
     }
 
     /// Takes a slot for the next step, or queues for one. A run whose time is over needs none to fail.
     fn takes_step_slot(&self) -> bool {
         // A task may have waited on another node in its first step, and so have no checkpoint.
         let has_begun = self.past.waits
-            || self.line.seq() > 0
+            || self.chain.seq() > 0
             || self.failures.in_a_row > 0
             || self.pace.has_stepped();
         self.cx.shared().slot_handle.take(if has_begun { Rank::Begun } else { Rank::New })
-            || self.timeouts.of_run(self.wires.now()).is_some()
+            || self.timeouts.of_run(self.channels.now()).is_some()
     }
 
     /// The reason for which no step may begin.
     pub(super) fn held_by(&self) -> Option<Held> {
-        match &self.wires.hold {
-            Some(hold) if self.awaited.is_some() || hold.client().is_overdue() => Some(Held::Store),
+        match &self.channels.row_lease {
+            Some(row_lease) if self.awaited.is_some() || row_lease.client().is_overdue() => {
+                Some(Held::Store)
+            }
             _ if self.awaited.is_some() => Some(Held::Replica),
-            _ => (!self.wires.is_permitted()).then_some(Held::Permit),
+            _ => (!self.channels.is_permitted()).then_some(Held::Permit),
         }
     }
 }

@@ -23,8 +23,8 @@ impl TaskLoop {
         if self.has_surveyed {
             return Ok(());
         }
-        let state = self.line.stepped().map(|(header, state)| (header.state_version, state));
-        let (kind, is_foreign) = (&*self.kind, self.line.may_be_foreign());
+        let state = self.chain.stepped().map(|(header, state)| (header.state_version, state));
+        let (kind, is_foreign) = (&*self.kind, self.chain.may_be_foreign());
         let (carried, loss) =
             erased::survey(kind, &self.spec, state, is_foreign, &self.writing.limits);
         if let Some(why) = loss.filter(|_| !self.past.as_is) {
@@ -55,7 +55,7 @@ impl TaskLoop {
 
     /// Whether a new actor has taken the place of the closed one, whose fields it must not get.
     fn has_reopened(&self, state: &[u8]) -> bool {
-        let both = self.settings.actor.zip(self.line.kept());
+        let both = self.settings.actor.zip(self.chain.kept());
         both.is_some_and(|(actor, (_, kept))| (actor.is_closed)(kept) && !(actor.is_closed)(state))
     }
 

@@ -6,7 +6,7 @@ use crate::task::failed_children::ChildKeys;
 impl TaskLoop {
     /// Goes back to what the kept state's header says.
     pub(super) fn restore_children(&self) {
-        let kept = self.line.kept().and_then(|(header, _)| ChildKeys::of(header));
+        let kept = self.chain.kept().and_then(|(header, _)| ChildKeys::of(header));
         let mut account = self.cx.shared().account.lock();
         if let Some(kept) = kept {
             account.failed_children.get_or_insert_default().handled.add_all(&kept);
@@ -25,7 +25,7 @@ impl TaskLoop {
             let mut failed = failed.cloned().unwrap_or_default();
             failed.handled.add_all(&failed.awaited);
             drop(account);
-            self.line.annotate_children(failed.handled);
+            self.chain.annotate_children(failed.handled);
         }
     }
 

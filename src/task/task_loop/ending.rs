@@ -9,11 +9,11 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::{sleep, timeout};
 
-use super::users::{Contained, discard};
+use super::user_code::{Contained, discard};
 use super::{TaskLoop, obey};
 use crate::error::one_line;
 use crate::rules::claim::Claim;
-use crate::rules::io::{Event, Outcome, Stuck};
+use crate::rules::interface::{Event, Outcome, Stuck};
 use crate::rules::limits;
 use crate::task::commands::{Halt, changed, gated};
 use crate::task::dropped::without_resume;
@@ -25,7 +25,7 @@ impl TaskLoop {
         self.record_flow(&outcome);
         self.joined().await;
         self.permitted().await;
-        self.line.drop_wait();
+        self.chain.drop_wait();
         if matches!(outcome, Outcome::Done(_)) && !self.may_end().await {
             return self.stopped(None).await;
         }
@@ -33,20 +33,24 @@ impl TaskLoop {
         if !self.note_last_reads(&outcome).await || !self.store_end(&outcome).await {
             return self.stopped(None).await;
         }
-        let stored = self.wires.hold.is_some().then(|| Arc::clone(self.cx.shared().inbox.desk()));
+        let stored = self
+            .channels
+            .row_lease
+            .is_some()
+            .then(|| Arc::clone(self.cx.shared().inbox.serving_state()));
         let event = self.last_event(outcome);
         // Without a store, the control loop learns when the end is recorded.
-        stored.inspect(|desk| desk.ended(true));
+        stored.inspect(|serving_state| serving_state.ended(true));
         event
     }
 
     pub(super) fn last_event(mut self: Box<Self>, outcome: Outcome) -> Event {
         self.obey();
-        let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
+        let (name, epoch) = (self.spec.name.clone(), self.chain.lease().epoch);
         let text = match outcome {
             Outcome::Failed(text) => text,
             Outcome::Cancelled => {
-                let last = self.settings.is_declared.then(|| self.line.into_final_checkpoint());
+                let last = self.settings.is_declared.then(|| self.chain.into_final_checkpoint());
                 let last_state = last.and_then(|last| last::pack(last.as_ref()));
                 return Event::Ended { name, epoch, outcome, last_state };
             }
@@ -64,8 +68,8 @@ impl TaskLoop {
             }
         };
         let text = limits::clipped(text, Claim::MAX_NOTE);
-        self.line.drop_wait();
-        let final_checkpoint = self.line.into_final_checkpoint();
+        self.chain.drop_wait();
+        let final_checkpoint = self.chain.into_final_checkpoint();
         match last::pack(final_checkpoint.as_ref()) {
             Some(last) => {
                 Event::Ended { name, epoch, outcome: Outcome::Failed(text), last_state: Some(last) }
@@ -78,7 +82,7 @@ impl TaskLoop {
     /// This build cannot read the task. A task with a state waits for a build that can. Without one,
     /// only the args can be wrong, and the run must not keep its limit's slot for ever.
     pub(super) async fn unreadable(self: Box<Self>, why: String) -> Event {
-        if self.instance.is_some() || self.line.kept().is_some() {
+        if self.instance.is_some() || self.chain.kept().is_some() {
             return self.stuck(Stuck::UnreadableState(why)).await;
         }
         if !self.past.is_last_build {
@@ -105,8 +109,8 @@ impl TaskLoop {
             Stuck::Quarantined(why) => Stuck::Quarantined(limits::clipped(why, Claim::MAX_NOTE)),
             Stuck::Unsavable(why) => Stuck::Unsavable(limits::clipped(why, Claim::MAX_NOTE)),
         };
-        let (name, epoch) = (self.spec.name, self.line.lease().epoch);
-        Event::Stuck { name, epoch, final_checkpoint: self.line.into_final_checkpoint(), why }
+        let (name, epoch) = (self.spec.name, self.chain.lease().epoch);
+        Event::Stuck { name, epoch, final_checkpoint: self.chain.into_final_checkpoint(), why }
     }
 
     /// Stops the task, and returns when none of its code runs any more (Rule 15). The final checkpoint is the newest
@@ -114,7 +118,7 @@ impl TaskLoop {
     pub(super) async fn stop(mut self: Box<Self>, mut lost: Option<Duration>) -> Event {
         if lost.is_none() {
             if self.instance.as_mut().is_some_and(|instance| instance.prepare_to_stop()) {
-                self.line.advance();
+                self.chain.advance();
             }
             match self.keep() {
                 Ok(()) => {
@@ -122,7 +126,7 @@ impl TaskLoop {
                     self.hand_over().await;
                 }
                 // After several steps, the next owner repeats them, and parks the task at the step whose state cannot be kept.
-                Err(error) if error.is_stuck() && self.line.ahead() <= 1 => {
+                Err(error) if error.is_stuck() && self.chain.ahead() <= 1 => {
                     return self.stuck(Stuck::Unsavable(error.to_string())).await;
                 }
                 Err(error) if error.is_fatal() && !error.is_stuck() => {
@@ -148,12 +152,13 @@ impl TaskLoop {
         let lost = self.log_interruption(&step, lost);
         self.obey();
         // The step of a copy that the store has refused does not count as interrupted by a drain.
-        let is_refused = self.wires.hold.is_some() && self.wires.commands.borrow().token.is_none();
+        let is_refused =
+            self.channels.row_lease.is_some() && self.channels.commands.borrow().token.is_none();
         let lost = lost.filter(|_| !is_refused);
         Event::Stopped {
             name: self.spec.name,
-            epoch: self.line.lease().epoch,
-            final_checkpoint: self.line.into_final_checkpoint(),
+            epoch: self.chain.lease().epoch,
+            final_checkpoint: self.chain.into_final_checkpoint(),
             lost_work: lost,
         }
     }
@@ -167,31 +172,33 @@ impl TaskLoop {
                 target: "handover::task",
                 "the task cannot be stopped: a closure has not returned",
             );
-            let unstoppable =
-                Event::Unstoppable { name: self.spec.name.clone(), epoch: self.line.lease().epoch };
-            Box::pin(self.wires.send(unstoppable)).await;
+            let unstoppable = Event::Unstoppable {
+                name: self.spec.name.clone(),
+                epoch: self.chain.lease().epoch,
+            };
+            Box::pin(self.channels.send(unstoppable)).await;
             self.cx.join().await;
         }
         // A store must get no checkpoint after the end or the sleep that follows.
-        self.line.withdraw();
+        self.chain.withdraw();
     }
 
     /// Lets a run whose checkpoint is pending return, for no longer than a step could run.
     async fn hand_over(&mut self) {
         let Some(instance) = &mut self.instance else { return };
-        let code = gated(self.wires.gate.clone(), Contained(Some(instance.hand_over())));
+        let code = gated(self.channels.gate.clone(), Contained(Some(instance.hand_over())));
         let mut returned = pin!(AssertUnwindSafe(code).catch_unwind());
-        let patience = self.wires.now() + self.cx.shared().stop_grace;
+        let patience = self.channels.now() + self.cx.shared().stop_grace;
         let has_returned = loop {
-            let until = match obey(&mut self.wires, &mut self.line, &mut self.awaited).0 {
+            let until = match obey(&mut self.channels, &mut self.chain, &mut self.awaited).0 {
                 Some(Halt::By(time)) => time.min(patience),
                 _ => patience,
             };
-            let wait = self.wires.until(until);
+            let wait = self.channels.until(until);
             tokio::select! {
                 biased;
                 result = &mut returned => break result.is_ok(),
-                () = changed(&mut self.wires.commands) => {}
+                () = changed(&mut self.channels.commands) => {}
                 () = sleep(wait) => break false,
             }
         };

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::TaskLoop;
-use super::users::discard;
+use super::user_code::discard;
 use crate::error::{Error, one_line};
-use crate::post::{Loss, Undelivered};
+use crate::messaging::{Loss, Undelivered};
 use crate::rules::claim::Claim;
 use crate::rules::limits;
 use crate::task::Retry;
-use crate::task::hold::Hold;
+use crate::task::row_lease::RowLease;
 
 /// With a store, attempts are at least this far apart, because each failure causes a request.
 const MIN_STORE_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -18,7 +18,7 @@ impl TaskLoop {
     /// Discards what the attempt did. From here on every state is kept until the step succeeds.
     pub(super) fn undo_attempt(&mut self) {
         discard(self.instance.take());
-        self.failures.at = self.failures.at.max(self.line.seq());
+        self.failures.at = self.failures.at.max(self.chain.seq());
         self.failures.careful = true;
         self.fall_back();
     }
@@ -27,7 +27,7 @@ impl TaskLoop {
     pub(super) fn contains(&mut self, error: &Error) -> bool {
         let is_ordinary =
             !error.is_fatal() && error.count().is_none() && !self.spec.kind.is_internal();
-        let fails_call = is_ordinary && self.line.desk().blames_call();
+        let fails_call = is_ordinary && self.chain.serving_state().blames_call();
         let is_contained = fails_call || error.is_contained();
         if is_contained {
             self.roll_back_without_attempt(error, fails_call);
@@ -38,7 +38,7 @@ impl TaskLoop {
     /// Handles a state that cannot be encoded, if an actor's message has made it.
     pub(super) fn refuses_state(&mut self, error: &Error) -> bool {
         let is_refused = self.cx.shared().actor.get().is_some()
-            && self.line.desk().refuse_unkept(&Undelivered::failed(error));
+            && self.chain.serving_state().refuse_unkept(&Undelivered::failed(error));
         if is_refused {
             self.roll_back_without_attempt(error, true);
         }
@@ -53,17 +53,17 @@ impl TaskLoop {
         self.undo_attempt();
         self.meters.of_kind.failed();
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
-        self.cx.shared().account.lock().failed(self.wires.now(), self.failures.in_a_row, text);
+        self.cx.shared().account.lock().failed(self.channels.now(), self.failures.in_a_row, text);
     }
 
     /// Handles `Error::retry_after`.
     pub(super) fn postpone(&mut self, error: &Error, delay: Duration) {
         self.undo_attempt();
-        let (now, cause) = (self.wires.now(), limits::clipped(one_line(error), Claim::MAX_NOTE));
+        let (now, cause) = (self.channels.now(), limits::clipped(one_line(error), Claim::MAX_NOTE));
         tracing::debug!(target: "handover::task", cause, ?delay, "the step is repeated later");
         self.cx.shared().account.lock().postpone(now, now + delay, cause);
         // The task writes no checkpoint meanwhile, and would not learn of a cancel in the store.
-        self.wires.hold.iter().for_each(Hold::recheck);
+        self.channels.row_lease.iter().for_each(RowLease::recheck);
     }
 
     /// Discards what the attempt did; the delay before the next, or why there is none.
@@ -75,9 +75,10 @@ impl TaskLoop {
         self.meters.of_kind.failed();
         let attempts = self.failures.in_a_row;
         let text = limits::clipped(error.to_string(), Claim::MAX_NOTE);
-        self.cx.shared().account.lock().failed(self.wires.now(), attempts, text);
+        self.cx.shared().account.lock().failed(self.channels.now(), attempts, text);
         let delay = own_delay.or_else(|| self.retry().delay(attempts, (self.jitter)()));
-        let floor = if self.wires.hold.is_some() { MIN_STORE_RETRY_DELAY } else { Duration::ZERO };
+        let floor =
+            if self.channels.row_lease.is_some() { MIN_STORE_RETRY_DELAY } else { Duration::ZERO };
         // Retrying cannot help a state that cannot be saved, or a flow that has stored its failure.
         let outlasts_fatal = self.settings.is_declared && !error.is_stuck() && !self.kind.is_flow();
         match delay.filter(|_| outlasts_fatal || !error.is_fatal()).map(|delay| delay.max(floor)) {

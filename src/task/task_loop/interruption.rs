@@ -34,7 +34,7 @@ impl TaskLoop {
 
     /// A step has given up a wait for a stop. That costs nothing unless the step had worked before.
     pub(super) fn note_yield(&self) {
-        let (mut account, now) = (self.cx.shared().account.lock(), self.wires.now());
+        let (mut account, now) = (self.cx.shared().account.lock(), self.channels.now());
         let Some(lost) = Some(account.worked(now)).filter(|it| *it >= YIELD_DELAY) else { return };
         if account.protections.of_kind.is_some() {
             account.protections.lost = Some(lost);

@@ -56,7 +56,7 @@ impl TaskLoop {
     /// Whether a task that has no slot yet may begin another step, which is to end by `until`.
     pub(super) fn may_step_on(&self, until: Time) -> bool {
         // A short step ends within the grace that a drain gives after its budget, however late it begins.
-        let fits = |step| step < LAST_STEP_GRACE || self.wires.now() + step <= until;
+        let fits = |step| step < LAST_STEP_GRACE || self.channels.now() + step <= until;
         // A step would end at once after `Cx::leaving`, and a failed one may fare better elsewhere.
         !self.cx.shared().leaves.is_cancelled()
             && self.failures.in_a_row == 0
@@ -66,40 +66,40 @@ impl TaskLoop {
     /// Whether the next step follows at once, even if the task is to stop. The concurrent steps of
     /// a flow get the same grace as any other step, also while their flow waits for a commit.
     pub(super) async fn continues_work_in_flight(&mut self) -> bool {
-        let latest = self.wires.now() + IN_FLIGHT_ACK_TIMEOUT;
+        let latest = self.channels.now() + IN_FLIGHT_ACK_TIMEOUT;
         loop {
             let end = match self.obey().0 {
-                Some(Halt::By(end)) if end <= self.wires.now() => return false,
+                Some(Halt::By(end)) if end <= self.channels.now() => return false,
                 Some(Halt::By(end)) => end.min(latest),
                 _ => latest,
             };
-            if self.awaited.is_none() || end <= self.wires.now() {
+            if self.awaited.is_none() || end <= self.channels.now() {
                 return self.held_by().is_none();
             }
-            let _ = timeout(self.wires.until(end), changed(&mut self.wires.commands)).await;
+            let _ = timeout(self.channels.until(end), changed(&mut self.channels.commands)).await;
         }
     }
 
     /// Encodes the state of a step that has ended because it is the task's turn to move. If the step
     /// has changed nothing, it does not count, so the replicas need no new checkpoint.
     pub(super) fn keep_last_step(&mut self) -> Result<()> {
-        let before = self.line.stepped().filter(|_| self.line.ahead() == 1);
+        let before = self.chain.stepped().filter(|_| self.chain.ahead() == 1);
         let before = before.map(|(header, state)| (header.clone(), state.clone()));
         self.keep()?;
         if let Some(before) = before {
-            self.line.undo_if_unchanged(before);
+            self.chain.undo_if_unchanged(before);
         }
-        self.line.deposit(self.wires.now());
+        self.chain.deposit(self.channels.now());
         Ok(())
     }
 
     /// Charges the task's slot for the state that it hands over.
     pub(super) fn resize_slot(&self) {
-        let is_light = self.wires.hold.is_some() && self.pace.last >= LONG_STEP_THRESHOLD;
-        self.wires.slots.resize(&self.spec.name, self.line.kept_len(), is_light);
+        let is_light = self.channels.row_lease.is_some() && self.pace.last >= LONG_STEP_THRESHOLD;
+        self.channels.slots.resize(&self.spec.name, self.chain.kept_len(), is_light);
     }
 
     pub(super) fn takes_slot(&self) -> bool {
-        self.wires.slots.try_take(&self.spec.name, self.line.kept_len())
+        self.channels.slots.try_take(&self.spec.name, self.chain.kept_len())
     }
 }

@@ -11,10 +11,10 @@ use super::holding::{Unclaimed, must_go};
 use crate::planted::{Bug, planted};
 use crate::rules::claim::Spec;
 use crate::store::Summary;
+use crate::task::checkpoint_chain::CheckpointChain;
 use crate::task::commands::changed;
 use crate::task::erased::Instance;
-use crate::task::hold::Hold;
-use crate::task::line::Line;
+use crate::task::row_lease::RowLease;
 
 /// The nodes' queue, as a retried or cancelled run needs it.
 #[async_trait]
@@ -29,7 +29,7 @@ pub(crate) trait RetryQueue: Send + Sync {
 impl TaskLoop {
     /// Whether the checkpoint shows that only another build may run the task. Gossip forgets that when all nodes stop.
     pub(super) fn is_undeclared(&self) -> bool {
-        let was_declared = self.line.kept().is_some_and(|(header, _)| header.declared.is_some());
+        let was_declared = self.chain.kept().is_some_and(|(header, _)| header.declared.is_some());
         was_declared
             && !(self.settings.is_declared || self.past.ends_declaration || self.past.is_cancelled)
     }
@@ -37,10 +37,10 @@ impl TaskLoop {
     /// Sets the run's time limit. With a store, call it after the claim, which brings the checkpoint.
     pub(super) fn start_run(&mut self) {
         if !self.past.is_cancelled {
-            self.line.mark_declared(self.settings.is_declared);
+            self.chain.mark_declared(self.settings.is_declared);
         }
-        let wall_ms = self.wires.clock.wall_ms();
-        let mut start = self.line.start_run(wall_ms, self.past.retried);
+        let wall_ms = self.channels.clock.wall_ms();
+        let mut start = self.chain.start_run(wall_ms, self.past.retried);
         if planted(Bug::TimeoutFromEnqueue) {
             start.unix_ms = self.spec.run.started_unix_ms().unwrap_or(wall_ms);
         }
@@ -56,7 +56,7 @@ impl TaskLoop {
         }
         match self.turn {
             // Gossip forgets a retry when all nodes stop, and the turn may take days.
-            Some(_) => self.line.record_retry(),
+            Some(_) => self.chain.record_retry(),
             None => self.take_turn(),
         }
     }
@@ -67,35 +67,38 @@ impl TaskLoop {
         if self.timeouts.limits_run()
             && !self.cx.shared().is_undoing()
             && let Some(start) =
-                self.line.restart_clock(self.wires.clock.wall_ms(), self.past.paused)
+                self.chain.restart_clock(self.channels.clock.wall_ms(), self.past.paused)
         {
             self.timeouts.start(self.cx.shared(), start, self.past.paused);
-            self.line.record_retry();
+            self.chain.record_retry();
         }
     }
 
     /// Asks the store how long the run was paused. Gossip forgets that when the task sleeps there.
-    pub(super) async fn read_pauses(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
-        let has_begun = self.line.kept().is_some();
+    pub(super) async fn read_pauses(&mut self, row_lease: &RowLease) -> Result<(), Unclaimed> {
+        let has_begun = self.chain.kept().is_some();
         if !(has_begun && self.timeouts.limits_run()) {
             return Ok(());
         }
-        let in_row = self.read_row(hold).await?.map(|row| row.paused_for).unwrap_or_default();
+        let in_row = self.read_row(row_lease).await?.map(|row| row.paused_for).unwrap_or_default();
         let in_gossip = std::mem::replace(&mut self.past.paused, in_row);
-        if !hold.arrival.without_rows.is_empty() {
+        if !row_lease.arrival.without_rows.is_empty() {
             // The row of an imported run lacks its earlier pauses.
-            self.line.postpone_start(in_gossip.saturating_sub(in_row));
+            self.chain.postpone_start(in_gossip.saturating_sub(in_row));
         }
         Ok(())
     }
 
     /// The store's summary of this run. Waits while the store is unavailable.
-    pub(super) async fn read_row(&mut self, hold: &Hold) -> Result<Option<Summary>, Unclaimed> {
-        let (mut health_rx, len) = (hold.client().watch_health(), self.line.kept_len());
+    pub(super) async fn read_row(
+        &mut self,
+        row_lease: &RowLease,
+    ) -> Result<Option<Summary>, Unclaimed> {
+        let (mut health_rx, len) = (row_lease.client().watch_health(), self.chain.kept_len());
         let Spec { name, run, .. } = &self.spec;
         let reading = async {
             loop {
-                match hold.client().describe(name).await {
+                match row_lease.client().describe(name).await {
                     Ok(row) => return row.filter(|row| row.run == run.uuid),
                     Err(_) => changed(&mut health_rx).await,
                 }
@@ -103,7 +106,7 @@ impl TaskLoop {
         };
         tokio::select! {
             biased;
-            () = must_go(&mut self.wires, name, len) => Err(Unclaimed::Stop),
+            () = must_go(&mut self.channels, name, len) => Err(Unclaimed::Stop),
             row = reading => Ok(row),
         }
     }
@@ -111,18 +114,18 @@ impl TaskLoop {
     /// Gives a task that has made no step a checkpoint, whose header a store can keep. Call it
     /// between two attempts.
     pub(super) fn keep_initial_if_none(&mut self) {
-        if self.line.kept().is_none()
+        if self.chain.kept().is_none()
             && self.open().is_ok()
             && let Some(instance) = &mut self.instance
         {
-            keep_initial(&mut self.line, instance.as_mut(), self.wires.clock.wall_ms());
+            keep_initial(&mut self.chain, instance.as_mut(), self.channels.clock.wall_ms());
         }
     }
 }
 
 /// Keeps the state from before the first step, so that it is committed while that step runs. Without
 /// it, each move during a long first step would start the run's time again.
-pub(super) fn keep_initial(line: &mut Line, instance: &mut dyn Instance, wall_ms: u64) {
+pub(super) fn keep_initial(line: &mut CheckpointChain, instance: &mut dyn Instance, wall_ms: u64) {
     // A state that cannot be encoded is reported after the step, as for any other task.
     if let Ok(Ok(state)) = catch_unwind(AssertUnwindSafe(|| instance.encode())) {
         line.keep(state, None, wall_ms);

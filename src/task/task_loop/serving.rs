@@ -9,7 +9,7 @@ use super::holding::{must_go, overdue};
 use super::resting::MIN_TIME_IN_MEMORY;
 use super::sleep::Sleep;
 use super::{TaskLoop, committed, reserve_event};
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::time::Time;
 use crate::task::activity::{Wait, Waiting};
 use crate::task::capacity::Rank;
@@ -30,8 +30,9 @@ impl TaskLoop {
     /// Call it once the loop has its checkpoint.
     pub(super) fn begin_serving(&self) {
         let inbox = &self.cx.shared().inbox;
-        inbox.open_desk();
-        if let Some(after) = self.settings.idle_after.filter(|_| self.wires.hold.is_some()) {
+        inbox.open_serving_state();
+        if let Some(after) = self.settings.idle_after.filter(|_| self.channels.row_lease.is_some())
+        {
             inbox.idle_after(after, after.max(MIN_TIME_IN_MEMORY));
         }
     }
@@ -40,33 +41,37 @@ impl TaskLoop {
     /// another step. `asleep` is the delay before that step.
     pub(super) async fn serves_on(&mut self, asleep: Option<Sleep>) -> bool {
         let shared = std::sync::Arc::clone(self.cx.shared());
-        let desk = shared.inbox.desk();
+        let serving_state = shared.inbox.serving_state();
         if self.has_served_on.is_none() {
             // The library's own tasks hold requests that their callers repeat.
-            if self.spec.kind.is_internal() || !(desk.is_serving() || desk.is_waited_for()) {
+            if self.spec.kind.is_internal()
+                || !(serving_state.is_serving() || serving_state.is_waited_for())
+            {
                 return false;
             }
             self.has_served_on = Some(false);
             shared.leaves.cancel();
-            self.wires.slots.lend(&self.spec.name);
+            self.channels.slots.lend(&self.spec.name);
         }
-        let began = desk.leaving_since();
+        let began = serving_state.leaving_since();
         loop {
-            let change = desk.change();
+            let change = serving_state.change();
             let (may_step, until) = self.time_to_serve(began);
             let may_step = may_step && self.settings.uninterrupted_for.is_none();
-            let (is_serving, now) = (may_step && desk.is_serving(), self.wires.now());
-            if now >= until || !(is_serving || desk.is_waited_for()) {
+            let (is_serving, now) = (may_step && serving_state.is_serving(), self.channels.now());
+            if now >= until || !(is_serving || serving_state.is_waited_for()) {
                 break;
             }
             let is_slow = now >= began + QUIET_PERIOD
                 && now + QUIET_PERIOD < until
-                && desk.has_early_request();
+                && serving_state.has_early_request();
             shared.inbox.serve_while_leaving(is_slow);
             let has_message = is_slow && !shared.inbox.is_empty();
-            let is_due = desk.wants_commit() && self.line.is_uncommitted();
+            let is_due = serving_state.wants_commit() && self.chain.is_uncommitted();
             let is_awake = asleep.is_none_or(|sleep| {
-                sleep.until <= now || desk.waits_for_step() || (has_message && sleep.ends_on_call)
+                sleep.until <= now
+                    || serving_state.waits_for_step()
+                    || (has_message && sleep.ends_on_call)
             });
             let is_free = self.held_by().is_none() && shared.paused_by().is_none();
             if is_serving && is_free && !is_due && is_awake {
@@ -74,7 +79,7 @@ impl TaskLoop {
                 if let Some(pause) = self.pace.next_pause().filter(|_| pauses) {
                     let _ = timeout(pause, change).await;
                 }
-                if !desk.is_serving() {
+                if !serving_state.is_serving() {
                     continue;
                 }
                 if !shared.slot_handle.take(Rank::Begun) {
@@ -84,25 +89,25 @@ impl TaskLoop {
                 self.prepare_signals(asleep);
                 return true;
             }
-            let wait = self.wires.until(until).min(POLL_INTERVAL);
-            let may_commit = is_due && self.wires.is_permitted();
+            let wait = self.channels.until(until).min(POLL_INTERVAL);
+            let may_commit = is_due && self.channels.is_permitted();
             tokio::select! {
                 biased;
-                permit = reserve_event(&self.wires.events, Duration::ZERO), if may_commit => {
-                    if self.wires.is_permitted()
-                        && let Some(event) = committed(&mut self.line, &self.meters, self.wires.now(), false)
+                permit = reserve_event(&self.channels.events, Duration::ZERO), if may_commit => {
+                    if self.channels.is_permitted()
+                        && let Some(event) = committed(&mut self.chain, &self.meters, self.channels.now(), false)
                     {
                         permit.send(event);
                     }
                 }
-                () = changed(&mut self.wires.commands) => {}
-                () = changed(&mut self.wires.permit) => {}
+                () = changed(&mut self.channels.commands) => {}
+                () = changed(&mut self.channels.permit) => {}
                 () = change => {}
                 () = sleep(wait) => {}
             }
         }
         if !self.must_stop() && !self.takes_slot() {
-            must_go(&mut self.wires, &self.spec.name, self.line.kept_len()).await;
+            must_go(&mut self.channels, &self.spec.name, self.chain.kept_len()).await;
         }
         false
     }
@@ -124,14 +129,14 @@ impl TaskLoop {
         let serves = self.settings.actor.is_some()
             || shared.reader.get().is_some()
             || shared.inbox.was_read()
-            || shared.inbox.desk().is_used();
+            || shared.inbox.serving_state().is_used();
         // The library's own tasks merge their copies.
         if !self.past.needs_majority || !serves || self.spec.kind.is_internal() {
             return true;
         }
-        let (name, epoch) = (self.spec.name.clone(), self.line.lease().epoch);
-        Box::pin(self.wires.send(Event::EndRequested { name, epoch })).await;
-        let mut commands = self.wires.commands.clone();
+        let (name, epoch) = (self.spec.name.clone(), self.chain.lease().epoch);
+        Box::pin(self.channels.send(Event::EndRequested { name, epoch })).await;
+        let mut commands = self.channels.commands.clone();
         let answer = async {
             let mut answer = pin!(async {
                 commands
@@ -146,7 +151,7 @@ impl TaskLoop {
             answer.await
         };
         let late = async {
-            overdue(&mut self.wires).await;
+            overdue(&mut self.channels).await;
             sleep(QUIET_PERIOD).await;
         };
         tokio::select! {
@@ -158,15 +163,15 @@ impl TaskLoop {
 
     /// The run ends. Gives the nodes that follow it their last events first, since this node may exit next.
     pub(super) async fn end_serving(&mut self, has_succeeded: bool) {
-        let desk = std::sync::Arc::clone(self.cx.shared().inbox.desk());
-        desk.end(has_succeeded);
-        if !desk.owes_last_events() {
+        let serving_state = std::sync::Arc::clone(self.cx.shared().inbox.serving_state());
+        serving_state.end(has_succeeded);
+        if !serving_state.owes_last_events() {
             return;
         }
         let fetched = async {
             loop {
-                let change = desk.change();
-                if !desk.owes_last_events() {
+                let change = serving_state.change();
+                if !serving_state.owes_last_events() {
                     break;
                 }
                 change.await;
@@ -175,7 +180,7 @@ impl TaskLoop {
         tokio::select! {
             biased;
             _ = timeout(LAST_EVENTS_TIMEOUT, fetched) => {}
-            () = overdue(&mut self.wires) => {}
+            () = overdue(&mut self.channels) => {}
         }
     }
 }

@@ -7,10 +7,10 @@ use super::holding::overdue;
 use super::sleep::Sleep;
 use crate::rules::branch::Wait;
 use crate::rules::ids::Name;
-use crate::rules::io::Outcome;
+use crate::rules::interface::Outcome;
 use crate::rules::timeline::FlowRecord;
 use crate::task::cx::Shared;
-use crate::task::probe::{self, Verdict};
+use crate::task::probe::{self, SleeperVerdict};
 use crate::task::signals::Reader;
 
 impl TaskLoop {
@@ -22,7 +22,7 @@ impl TaskLoop {
     pub(super) fn inherit_annotations(&self) {
         self.restore_annotations();
         // A store may lack the checkpoint until this loop has committed it.
-        let kept = self.line.kept().filter(|_| self.wires.hold.is_none());
+        let kept = self.chain.kept().filter(|_| self.channels.row_lease.is_none());
         if let Some(marks) = kept.and_then(|(header, _)| header.signals.as_deref()) {
             self.cx.shared().signals().confirm(marks);
         }
@@ -30,7 +30,7 @@ impl TaskLoop {
 
     /// Goes back to the annotations of the kept state.
     pub(super) fn restore_annotations(&self) {
-        let header = self.line.kept().map(|(header, _)| header);
+        let header = self.chain.kept().map(|(header, _)| header);
         let marks = header.and_then(|header| header.signals.as_deref());
         if marks.is_some() || self.reader().is_some() {
             self.cx.shared().signals().restore(marks);
@@ -41,26 +41,26 @@ impl TaskLoop {
     /// Adds the annotations to the state that has just been kept.
     pub(super) fn annotate(&mut self) {
         let trail = self.cx.shared().account.lock().trail.clone();
-        self.line.annotate(self.reader().and_then(Reader::marks), trail);
+        self.chain.annotate(self.reader().and_then(Reader::marks), trail);
     }
 
     /// Keeps the attempts and the end of a flow's step, although the step's state is discarded.
     pub(super) fn keep_trail(&mut self) {
-        if let Some((header, _)) = self.line.kept().filter(|_| !self.line.is_ahead()) {
+        if let Some((header, _)) = self.chain.kept().filter(|_| !self.chain.is_ahead()) {
             let trail = self.cx.shared().account.lock().trail.clone();
-            self.line.annotate(header.signals.clone(), trail);
+            self.chain.annotate(header.signals.clone(), trail);
         }
     }
 
     /// Keeps the step in which a flow was interrupted, for the timeline of a run that is cancelled.
     pub(super) fn keep_interrupted_step(&mut self) {
         let Some(trail) = self.cx.shared().account.lock().trail.clone() else { return };
-        if self.wires.hold.is_some() && !self.line.is_ahead() {
+        if self.channels.row_lease.is_some() && !self.chain.is_ahead() {
             self.keep_initial_if_none();
         }
         self.keep_trail();
         // Without a store to decide, an empty checkpoint could win against another copy's work.
-        if self.line.kept().is_none() {
+        if self.chain.kept().is_none() {
             let record = FlowRecord { trail, ..FlowRecord::default() };
             self.cx.shared().account.lock().record = Some(Box::new(record));
         }
@@ -70,12 +70,12 @@ impl TaskLoop {
     pub(super) fn record_flow(&mut self, outcome: &Outcome) {
         let Some(mut trail) = self.cx.shared().account.lock().trail.clone() else { return };
         if let Outcome::Failed(error) = outcome {
-            Arc::make_mut(&mut trail).push_failure(error, self.wires.clock.wall_ms());
+            Arc::make_mut(&mut trail).push_failure(error, self.channels.clock.wall_ms());
             self.cx.shared().account.lock().trail = Some(Arc::clone(&trail));
             self.keep_trail();
         }
         let kept = self
-            .line
+            .chain
             .kept()
             .and_then(|(header, state)| FlowRecord::from_checkpoint(header, Some(state)));
         let results = self.instance.as_ref().and_then(|instance| instance.results());
@@ -86,9 +86,9 @@ impl TaskLoop {
 
     /// Lets the inbox consume the kept state's reads, once that state is durable.
     pub(super) fn confirm_signals(&self) {
-        if let Some((header, _)) = self.line.kept()
+        if let Some((header, _)) = self.chain.kept()
             && let Some(marks) = &header.signals
-            && self.wires.commands.borrow().acknowledged >= Some(header.position)
+            && self.channels.commands.borrow().acknowledged >= Some(header.position)
         {
             self.cx.shared().signals().confirm(marks);
         }
@@ -97,7 +97,7 @@ impl TaskLoop {
     /// Before a step. `slept` is the delay before it, if that has run to its end.
     pub(super) fn prepare_signals(&self, slept: Option<Sleep>) {
         let Some(reader) = self.reader() else { return };
-        let wait = self.line.kept().and_then(|(header, _)| header.wait);
+        let wait = self.chain.kept().and_then(|(header, _)| header.wait);
         // The step is likely to give up on its signal, so it must not rely on a stale copy.
         if slept.is_some_and(|sleep| sleep.ends_on_signal) && wait.is_some_and(Wait::is_long) {
             reader.invalidate();
@@ -111,32 +111,32 @@ impl TaskLoop {
         let marks = match outcome {
             Outcome::Done(_) => self.reader().and_then(Reader::marks),
             // The failed step has taken its reads back.
-            _ => self.line.kept().and_then(|(header, _)| header.signals.clone()),
+            _ => self.chain.kept().and_then(|(header, _)| header.signals.clone()),
         };
         let ids = self.reader().zip(marks).map(|(reader, marks)| reader.unconsumed(&marks));
-        let (ids, hold) = (ids.unwrap_or_default(), self.wires.hold.clone());
+        let (ids, row_lease) = (ids.unwrap_or_default(), self.channels.row_lease.clone());
         let (inboxes, spec) = (&self.cx.shared().inboxes, &self.spec);
         let noting = async {
             // During an import, both need to know.
             inboxes.note_last_reads(spec, ids.clone()).await;
-            if let Some(hold) = hold {
-                hold.note_last_reads(ids).await;
+            if let Some(row_lease) = row_lease {
+                row_lease.note_last_reads(ids).await;
             }
         };
         tokio::select! {
             biased;
             () = noting => true,
-            () = overdue(&mut self.wires) => false,
+            () = overdue(&mut self.channels) => false,
         }
     }
 
     /// Returns the wait with which this loop starts, unless this build of a flow would not wait so.
     pub(super) async fn check_wait(&mut self, sleep: Sleep) -> Option<Sleep> {
-        let waits = !sleep.is_backoff && sleep.until > self.wires.now();
-        let Some((header, state)) = self.line.kept().filter(|_| waits) else { return Some(sleep) };
+        let waits = !sleep.is_backoff && sleep.until > self.channels.now();
+        let Some((header, state)) = self.chain.kept().filter(|_| waits) else { return Some(sleep) };
         let args = (&*self.spec.args, self.writing.limits);
         let verdict = probe::replay(&*self.kind, &self.cx, args, (header, state)).await;
-        (verdict == Verdict::Agrees).then_some(sleep)
+        (verdict == SleeperVerdict::Agrees).then_some(sleep)
     }
 
     pub(super) fn has_read_signal(&self) -> bool {

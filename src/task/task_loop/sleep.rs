@@ -48,7 +48,7 @@ impl TaskLoop {
     /// step's state.
     pub(super) fn begin_wait(&self, length: Duration) -> (Sleep, Option<Wait>) {
         let wait = Wait::new(length, self.cx.shared().inbox.was_read());
-        let sleep = self.sleep_of(wait, self.wires.now() + length);
+        let sleep = self.sleep_of(wait, self.channels.now() + length);
         // The library's own tasks read the clock, and must see a new build's settings at once.
         (sleep, (wait.ms > 0 && self.spec.needs_slot()).then_some(wait))
     }
@@ -59,9 +59,9 @@ impl TaskLoop {
     /// # Errors
     /// This build cannot read the task. That must show now, while the previous build may still run.
     pub(super) fn resume_wait(&mut self) -> Result<Option<Sleep>, String> {
-        let wall_ms = self.wires.clock.wall_ms();
+        let wall_ms = self.channels.clock.wall_ms();
         let is_outdated = |header| self.settings.actor.is_some_and(|it| it.outdates_wait(header));
-        let kept = self.line.kept().filter(|(header, _)| !is_outdated(header));
+        let kept = self.chain.kept().filter(|(header, _)| !is_outdated(header));
         let wait = kept.and_then(|(it, _)| Some((it.wait?, it.remaining_wait(wall_ms))));
         // Before `resume_backoff`, which would hide the error of a first `open`.
         if wait.is_some() || self.past.backoff.is_some() {
@@ -71,7 +71,7 @@ impl TaskLoop {
         if wait.is_some_and(|(wait, _)| wait.reads_messages) {
             self.cx.shared().inbox.listen();
         }
-        let now = self.wires.now();
+        let now = self.channels.now();
         Ok(match (backoff, wait) {
             (Some(rest), _) if !rest.is_zero() => Some(Sleep::until(now + rest)),
             (_, Some((wait, rest))) if !wait.is_backoff => Some(self.sleep_of(wait, now + rest)),

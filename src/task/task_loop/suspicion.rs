@@ -11,7 +11,7 @@ use crate::store::Suspect;
 use crate::task::activity::Held;
 use crate::task::commands::LoopCommands;
 use crate::task::cx::Shared;
-use crate::task::hold::Hold;
+use crate::task::row_lease::RowLease;
 
 /// The other suspects of a batch get this long to report that they wait, because the first may
 /// crash at once.
@@ -19,7 +19,7 @@ const BATCH_REPORT_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) struct Suspicion {
     shared: Arc<Shared>,
-    hold: Arc<Hold>,
+    row_lease: Arc<RowLease>,
     /// A checkpoint after this step clears the task.
     seq: u64,
     /// None if the task takes no turns.
@@ -32,13 +32,13 @@ impl Suspicion {
     /// Completes when the task may begin. Cancel-safe.
     pub(super) async fn begin(
         shared: Arc<Shared>,
-        hold: Arc<Hold>,
+        row_lease: Arc<RowLease>,
         seq: u64,
         suspect: Suspect,
     ) -> Self {
         // A cluster that knows the run tries its suspects itself (Rule 28).
-        let suspect = Some(suspect).filter(|_| hold.arrival.fresh);
-        let mut this = Self { shared, hold, seq, suspect, turn: None };
+        let suspect = row_lease.arrival.fresh.then_some(suspect);
+        let mut this = Self { shared, row_lease, seq, suspect, turn: None };
         if suspect.is_some() {
             this.take_turn(BATCH_REPORT_DELAY).await;
             this.report_work().await;
@@ -53,26 +53,26 @@ impl Suspicion {
 
     /// Gives up the turn. Writes keep their order, so the store knows before the next suspect works.
     pub(super) fn report_wait(&mut self) {
-        drop(self.hold.report_wait(true));
+        drop(self.row_lease.report_wait(true));
         self.turn = None;
     }
 
     /// The future completes when the store knows.
     pub(super) fn report_work(&self) -> impl Future<Output = ()> + use<> {
-        self.hold.report_wait(false)
+        self.row_lease.report_wait(false)
     }
 
     /// Waits for at least `delay`, and then for a turn, unless the task is told to stop.
     pub(super) async fn take_turn(&mut self, delay: Duration) {
         let Some(suspect) = self.suspect else { return };
-        let (hold, mut commands, seq) =
-            (Arc::clone(&self.hold), self.shared.commands.clone(), self.seq);
-        hold.report_wait_for_turn();
+        let (row_lease, mut commands, seq) =
+            (Arc::clone(&self.row_lease), self.shared.commands.clone(), self.seq);
+        row_lease.report_wait_for_turn();
         self.show_wait(true);
         sleep(delay).await;
         let turn = tokio::select! {
             biased;
-            turn = hold.client().suspects.turn(suspect) => Some(turn),
+            turn = row_lease.client().suspects.turn(suspect) => Some(turn),
             _ = commands.wait_for(|commands| commands.halt.is_some()) => None,
         };
         self.show_wait(false);
@@ -81,7 +81,7 @@ impl Suspicion {
                 biased;
                 _ = commands.wait_for(|commands| has_stored_past(commands, seq)) => {}
                 // The task works on, but the next crash resets its count, as during a wait.
-                () = hold.client().suspects.end_of_turn(suspect) => drop(hold.report_wait(true)),
+                () = row_lease.client().suspects.end_of_turn(suspect) => drop(row_lease.report_wait(true)),
             }
             drop(turn);
         })));

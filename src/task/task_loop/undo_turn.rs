@@ -17,7 +17,7 @@ impl TaskLoop {
         let must_wait =
             |key: &&Name| has_failed || cx.shared().controls.borrow().rates.contains_key(*key);
         let Some(key) = self.spec.key().filter(must_wait).cloned() else { return };
-        let has_store = self.wires.hold.is_some();
+        let has_store = self.channels.row_lease.is_some();
         self.turn = Some(Box::pin(async move {
             match &cx.shared().queue {
                 Some(queue) => queue.turn(&cx.shared().spec, true).await,

@@ -6,10 +6,10 @@ use super::TaskLoop;
 use super::holding::{Unclaimed, must_go};
 use crate::error::{Error, one_line};
 use crate::rules::claim::RunCommand;
-use crate::rules::io::{Event, Outcome, Stuck};
+use crate::rules::interface::{Event, Outcome, Stuck};
 use crate::rules::undo::{self, UndoStage};
 use crate::store::Status;
-use crate::task::hold::Hold;
+use crate::task::row_lease::RowLease;
 use crate::task::undo::{UndoCause, UndoState};
 
 /// Why a loop does not continue.
@@ -30,26 +30,26 @@ impl TaskLoop {
 
     /// The stage of the kept state.
     pub(super) fn undo_stage(&self) -> Option<UndoStage> {
-        self.line.kept()?.0.undo_stage()
+        self.chain.kept()?.0.undo_stage()
     }
 
     /// After the claim of a state with undos. The row's cancel would otherwise come with a later
     /// poll, when the next step has begun.
-    pub(super) async fn check_cancel(&mut self, hold: &Hold) -> Result<(), Unclaimed> {
+    pub(super) async fn check_cancel(&mut self, row_lease: &RowLease) -> Result<(), Unclaimed> {
         let is_pending = self.undo_stage() == Some(UndoStage::Pending);
         if !is_pending || self.past.is_cancelled {
             return Ok(());
         }
-        let row = self.read_row(hold).await?;
+        let row = self.read_row(row_lease).await?;
         let Some(row) = row.filter(|it| it.is_undoing || it.status == Status::Cancelling) else {
             return Ok(());
         };
         let (name, run, version) = (row.name, row.run, row.version.max(1));
-        self.wires
+        self.channels
             .send(Event::RowCommand { name, run, command: RunCommand::Cancel, version })
             .await;
         // The node stops this loop, and starts one that undoes.
-        must_go(&mut self.wires, &self.spec.name, self.line.kept_len()).await;
+        must_go(&mut self.channels, &self.spec.name, self.chain.kept_len()).await;
         Err(Unclaimed::Stop)
     }
 
@@ -86,7 +86,7 @@ impl TaskLoop {
                 | UndoState::Done(UndoCause::Failure(error)),
             ) = self.instance.as_ref().map(|it| it.undo_state())
         {
-            self.line.annotate_failure(error);
+            self.chain.annotate_failure(error);
         }
     }
 
@@ -95,12 +95,12 @@ impl TaskLoop {
         if let Some(instance) = &mut self.instance {
             instance.begin_undo(cause);
         }
-        self.line.advance();
+        self.chain.advance();
         self.commit(true)
             .await
             .map_err(|error| Exit::Stuck(Stuck::Unsavable(error.to_string())))?;
         self.forget_attempts();
-        self.failures.at = self.line.seq();
+        self.failures.at = self.chain.seq();
         self.cx.shared().account.lock().postponed = None;
         self.fall_back();
         self.follow_undo();
@@ -121,7 +121,7 @@ impl TaskLoop {
             tracing::error!(target: "handover::task", error = one_line(&text), "the run has failed for good, and has undone its work");
             return Err(self.failure(text));
         }
-        let Some(timeout) = self.timeouts.of_run(self.wires.now()) else {
+        let Some(timeout) = self.timeouts.of_run(self.channels.now()) else {
             return Ok(false);
         };
         self.keep_trail();
@@ -135,7 +135,7 @@ impl TaskLoop {
             Some(UndoStage::Begun) => {
                 // A later state gives the undo all its attempts again after a resume.
                 if self.open().is_ok() {
-                    self.line.advance();
+                    self.chain.advance();
                     self.keep().unwrap_or_else(|_| self.fall_back());
                 }
                 Exit::Stuck(Stuck::Unsavable(format!("{}{text}", undo::FAILED_PREFIX)))

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::idle::Woken;
 use super::suspicion::Suspicion;
 use crate::rules::backoff::Backoff;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::task::cx::Shared;
 
 /// Shorter waits are not reported: each report is a new version of the task's claim.

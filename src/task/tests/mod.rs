@@ -36,21 +36,21 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
+use super::checkpoint_chain::Throttle;
 use super::codec::{Limits, Value};
 use super::commands::Permit;
 use super::erased::Job;
 use super::kinds::Kinds;
-use super::line::Throttle;
 use super::runner::{Launch, Runner, RunnerConfig};
 use super::task_loop::Past;
 use super::{Cx, Retry, Step, Task, codec};
 use crate::clock::Clock;
 use crate::error::Result;
-use crate::post::{Body, Office, Offices};
+use crate::messaging::{Body, Router, Routers};
 use crate::rules::branch::{Ancestor, Header};
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::rules::io::{Event, FenceDeadlines, Origin, Outcome, Stop, Stuck};
+use crate::rules::interface::{Event, FenceDeadlines, Origin, Outcome, Stop, Stuck};
 use crate::rules::lease::{Epoch, Lease};
 use crate::rules::mode::Mode;
 use crate::rules::names::Scope;
@@ -172,7 +172,7 @@ struct World {
     runner: Runner,
     events: mpsc::Receiver<Event>,
     clock: Arc<TestClock>,
-    office: Arc<Office>,
+    router: Arc<Router>,
 }
 
 impl World {
@@ -197,7 +197,7 @@ impl World {
             max_running: 10_000,
             drain_budget: Duration::from_secs(25),
             closure_grace: Duration::from_secs(1),
-            office: Offices::default().open(&Scope::Tasks, Arc::default()),
+            router: Routers::default().open(&Scope::Tasks, Arc::default()),
             host: Arc::default(),
             inboxes: Arc::new(crate::testing::MemoryInboxes::default()),
             queue: None,
@@ -206,8 +206,8 @@ impl World {
         };
         change(&mut config);
         let (sender, events) = mpsc::channel(64);
-        let office = Arc::clone(&config.office);
-        let world = Self { runner: Runner::new(config, sender), events, clock, office };
+        let router = Arc::clone(&config.router);
+        let world = Self { runner: Runner::new(config, sender), events, clock, router };
         world.permit(Duration::from_secs(1_000_000));
         world
     }
@@ -234,7 +234,7 @@ impl World {
 
     /// Sends a call or a cast to a task whose mailbox is open.
     fn post(&self, task: &str, message: u64, is_call: bool) {
-        self.office.put(&name(task), Body::new(message), is_call).expect("an open mailbox");
+        self.router.put(&name(task), Body::new(message), is_call).expect("an open mailbox");
     }
 
     async fn next(&mut self) -> Event {

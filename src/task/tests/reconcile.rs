@@ -27,7 +27,7 @@ impl Task for Judge {
     }
 
     fn upgrade(&self, _: u32, state: &[u8]) -> Result<Sum> {
-        crate::decode::<u64>(state).map(|n| Sum { n })
+        crate::tasks::decode::<u64>(state).map(|n| Sum { n })
     }
 
     fn reconcile(
@@ -76,7 +76,7 @@ fn branch(by: &str, epoch: u64, seq: u64, done: Option<u64>, state: Vec<u8>) -> 
         wall_ms: 0,
         len: state.len() as u64,
         hash: Header::hash_of(&state),
-        progress: done.map(|done| crate::Progress { done, ..Default::default() }),
+        progress: done.map(|done| crate::tasks::Progress { done, ..Default::default() }),
     };
     (header, state.into())
 }
@@ -101,7 +101,7 @@ async fn chosen(args: &str, branches: Vec<(Header, Bytes)>) -> Side {
 
 fn n(side: &Side) -> u64 {
     assert_eq!(side.state_version, 2);
-    crate::decode::<Sum>(&side.state).unwrap().n
+    crate::tasks::decode::<Sum>(&side.state).unwrap().n
 }
 
 #[tokio::test]
@@ -110,7 +110,8 @@ async fn a_merge_keeps_the_unknown_fields_of_both_sides() {
     let mine = state(serde_json::json!({"n": 1, "a": "mine"}));
     let theirs = state(serde_json::json!({"n": 2, "a": "theirs", "b": true}));
     let both = vec![branch("here", 3, 7, None, mine), branch("there", 4, 5, None, theirs)];
-    let merged: serde_json::Value = crate::decode(&chosen("merge", both).await.state).unwrap();
+    let merged: serde_json::Value =
+        crate::tasks::decode(&chosen("merge", both).await.state).unwrap();
     assert_eq!(merged, serde_json::json!({"n": 3, "a": "mine", "b": true}));
 }
 

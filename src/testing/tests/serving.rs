@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::errors::MailError;
-use crate::events::{EventPosition, Update};
+use crate::events::Update;
 
 const MS: Duration = Duration::from_millis(1);
 

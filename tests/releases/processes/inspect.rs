@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use handover::inspect::{HistoryQuery, Verdict};
-use handover::{Key, Node, NodeOrder, NodeState, TaskState};
+use handover::nodes::{NodeOrder, NodeState};
+use handover::tasks::TaskState;
+use handover::{Key, Node};
 
 use crate::release::Builds;
 use crate::talk::{Place, Talker, What};

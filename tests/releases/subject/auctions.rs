@@ -5,7 +5,8 @@ mod auction;
 #[path = "../../../examples/auction/shop.rs"]
 mod shop;
 
-use handover::{MailError, Node, NodeBuilder};
+use handover::errors::MailError;
+use handover::{Node, NodeBuilder};
 use observer::meter::now;
 use observer::stdio::say;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use handover::MailError;
+use handover::errors::MailError;
 use handover::events::{EventPosition, Update};
 use handover::prelude::*;
 use tokio::time::{Instant, timeout_at};

@@ -28,7 +28,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Parser;
-use handover::{Clock, Enqueue, Key, Mode, Node, NodeOrder, Seeds, SystemClock, TaskState, Time};
+use handover::clock::{Clock, SystemClock, Time};
+use handover::nodes::NodeOrder;
+use handover::tasks::TaskState;
+use handover::{Enqueue, Key, Mode, Node, Seeds};
 use handover_admin::Admin;
 use handover_postgres::Postgres;
 use handover_schedule::{Missed, Schedules, Times};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase};
 use crate::ids::{RunId, SessionId};
-use crate::io::Action;
+use crate::interface::Action;
 use crate::limits;
 use crate::machine::activity::Activity;
 use crate::machine::task::Task;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Gone, Notice};
+use crate::interface::{Gone, Notice};
 use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::branch::{Ancestor, Branches, Header, Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{NodeId, RunId, SessionId};
-use crate::io::{Action, Cause};
+use crate::interface::{Action, Cause};
 use crate::limits;
 use crate::machine::end::outputs::End;
 use crate::machine::local::Purpose;

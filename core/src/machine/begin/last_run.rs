@@ -105,7 +105,7 @@ impl Machine {
     /// The last run of a name, in gossip or in the archive.
     pub fn last_run(&self, name: &Name) -> Option<LastRun> {
         self.tasks.get(name).and_then(|task| task.run_in_gossip(&self.env)).or_else(|| {
-            let retired = self.env.tombstone(name).filter(|it| !it.in_ledger)?;
+            let retired = self.env.tombstone(name).filter(|it| !it.in_store)?;
             let (run, epoch, is_expired) = (retired.run, retired.epoch, retired.is_expired());
             Some(LastRun { run, epoch, is_over: true, is_expired, kind: retired.kind })
         })

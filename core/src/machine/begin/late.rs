@@ -6,7 +6,7 @@
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId, SessionId};
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::machine::begin::found::FoundRun;
 use crate::machine::conflict::PendingBranch;
 use crate::machine::task::Task;

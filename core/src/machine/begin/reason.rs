@@ -1,6 +1,6 @@
 //! Derives the detailed reason that is reported when a task starts here, such as how its previous owner was lost.
 
-use crate::io::{Cause, Gone};
+use crate::interface::{Cause, Gone};
 use crate::machine::Env;
 use crate::machine::local::Local;
 use crate::machine::task::Task;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::branch::{Branches, Header, Position};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::{RunId, SessionId};
-use crate::io::{self, Action, Notice};
+use crate::interface::{self, Action, Notice};
 use crate::machine::activity::{Activity, Finding};
 use crate::machine::local::{Local, PeerCopy, PriorState, Purpose, ResumeMode};
 use crate::machine::phases::HeldPhase;
@@ -38,7 +38,7 @@ impl Task {
         // A previous owner may have committed since its claim was seen. Only a new run surely has no checkpoint.
         let new = local.prior.session.is_none() && !local.prior.checkpointed;
         if new && own.is_none_or(Branches::is_empty) {
-            return self.start_loop(env, io::Origin::Initial);
+            return self.start_loop(env, interface::Origin::Initial);
         }
         let me = &env.config.me;
         let replicas = local.prior.replicas.iter().filter(|node| **node != me.node);
@@ -167,7 +167,7 @@ impl Task {
         }
         // Pass `Origin::Initial`, because the loop itself loads the state from the store (Rule 30).
         if local.draft.terms.mode == Mode::External && !env.config.import.is_before_switch() {
-            return self.start_loop(env, io::Origin::Initial);
+            return self.start_loop(env, interface::Origin::Initial);
         }
         if !finding.has_asked_all {
             return self.ask_all_for_state(env);
@@ -175,7 +175,7 @@ impl Task {
         // A peer that has reported a checkpoint may only be slow to answer.
         let is_held = local.prior.holders.keys().any(|holder| finding.awaited.contains(holder));
         if !local.prior.checkpointed && !is_held && branches.is_empty() {
-            return self.start_loop(env, io::Origin::Initial);
+            return self.start_loop(env, interface::Origin::Initial);
         }
         if now < finding.until {
             return env.set_alarm(&self.name, finding.until);
@@ -260,7 +260,7 @@ impl Task {
                 );
             }
         }
-        self.start_loop(env, io::Origin::Initial);
+        self.start_loop(env, interface::Origin::Initial);
     }
 
     /// Requests a checkpoint's state from this node's checkpoint store, or else from a peer that has it.
@@ -374,7 +374,8 @@ impl Task {
         }
         match state {
             Some(state) => {
-                let from = io::Origin::Checkpoint { header: header.clone(), state: state.clone() };
+                let from =
+                    interface::Origin::Checkpoint { header: header.clone(), state: state.clone() };
                 let spec = local.spec.clone();
                 self.keep_checkpoint(env, &spec, header.clone(), state, None);
                 if env.can_read(&spec.kind, header.state_version) {
@@ -428,9 +429,9 @@ impl Task {
 
     /// Starts the task's loop, unless the task must be cancelled, paused, parked or voted on first. The claim is
     /// published before the loop starts.
-    pub(crate) fn start_loop(&mut self, env: &mut Env, mut from: io::Origin) {
+    pub(crate) fn start_loop(&mut self, env: &mut Env, mut from: interface::Origin) {
         // A retry of a failed run cancels the waits in all earlier checkpoints, whose writers may not have known of it.
-        if let io::Origin::Checkpoint { header, .. } = &mut from
+        if let interface::Origin::Checkpoint { header, .. } = &mut from
             && self.claims.retried_epoch(header.run) >= Some(header.position.epoch)
         {
             (header.wait, header.ended_wait) = (None, None);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Kind, NodeId, SessionId};
-use crate::io::{Action, CallError, Notice};
+use crate::interface::{Action, CallError, Notice};
 use crate::machine::begin::late::UnmergedStates;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, MachineConfig, OnLostState};

@@ -12,7 +12,7 @@ use super::witnesses;
 use crate::branch::{Position, higher_floor};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{RunId, SessionId};
-use crate::io::{Action, CallError, Cause};
+use crate::interface::{Action, CallError, Cause};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::activity::{Activity, Settling};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase, Seed, Spec};
 use crate::ids::{Kind, RunId, SessionId};
-use crate::io::{CallError, Cause};
+use crate::interface::{CallError, Cause};
 use crate::machine::local::{Caller, Purpose};
 use crate::machine::run::confirm::UnconfirmedCommand;
 use crate::machine::task::Task;
@@ -86,7 +86,7 @@ impl Task {
             return env.reply_to(caller, result);
         }
         if let Some(retired) = self.last_tombstone(env) {
-            return match again || retired.in_ledger || retired.is_expired() {
+            return match again || retired.in_store || retired.is_expired() {
                 true => self.place_new_run(env, spec, vec![caller]),
                 false => {
                     env.reply_to(
@@ -449,7 +449,7 @@ impl Task {
         let retired = self.last_tombstone(env).filter(|it| it.run.number >= spec.run.number);
         if let Some(retired) = retired {
             // A late `Start` must not repeat its own run, which another node has finished meanwhile.
-            if !retired.in_ledger && (!retired.is_expired() || retired.run == spec.run) {
+            if !retired.in_store && (!retired.is_expired() || retired.run == spec.run) {
                 let result = require_same_kind(&spec.kind, &retired.kind).map(|()| retired.run);
                 // Publish the end again, so that the node that placed the run learns of it.
                 self.restore_end(env, &retired);

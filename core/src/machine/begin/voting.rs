@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
-use crate::io;
+use crate::interface;
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::activity::Activity;
@@ -28,7 +28,7 @@ use crate::votes::{Ballot, Denial, Echoes, RivalClaims, Voter};
 #[derive(Clone, Debug)]
 pub(crate) struct Voting {
     pub phase: HeldPhase,
-    origin: io::Origin,
+    origin: interface::Origin,
     /// At this time the claim is released if it has no majority, so that other claimants can try.
     give_up_at: Time,
 }
@@ -72,7 +72,7 @@ impl Ballots {
 
 impl Task {
     /// Enters the state `Voting`. The task starts from the state `from` once it has the votes and its start is on disk.
-    pub(super) fn ask_for_votes(&mut self, env: &mut Env, from: io::Origin) {
+    pub(super) fn ask_for_votes(&mut self, env: &mut Env, from: interface::Origin) {
         let until = env.now.at + VOTE_TIMEOUT;
         // Store a new run now: the call of `run` has returned, voting can be slow, and no checkpoint is on disk yet.
         let is_new = from.header().is_none();

@@ -30,7 +30,7 @@ impl Task {
             !self.is_in_use()
                 && self.rare.askers.is_empty()
                 && !self.may_miss_previous_run(env, spec)
-                && env.tombstone(&self.name).is_none_or(|tombstone| tombstone.in_ledger)
+                && env.tombstone(&self.name).is_none_or(|tombstone| tombstone.in_store)
         };
         // All peers must know of an internal task, or they would take its queue or inbox to be empty.
         if spec.kind.is_internal() || !env.is_stable() || !is_new() {

@@ -40,7 +40,7 @@ use crate::backoff::Backoff;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, SessionId};
-use crate::io::{Action, Cause, Notice};
+use crate::interface::{Action, Cause, Notice};
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::fence::needs_votes_renewed;

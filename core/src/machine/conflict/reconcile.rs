@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::branch::{Header, Position};
 use crate::claim::{Claim, DesiredState};
 use crate::ids::{RunId, SessionId};
-use crate::io::{self, Action, Notice};
+use crate::interface::{self, Action, Notice};
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
@@ -264,7 +264,7 @@ impl Task {
                         self.renumber_run(env, false);
                     }
                     self.raise_epoch(env);
-                    self.start_loop(env, io::Origin::Initial);
+                    self.start_loop(env, interface::Origin::Initial);
                 }
             }
             let later = env.now.at + env.config.timing.silence_floor;
@@ -298,7 +298,7 @@ impl Task {
         self.keep_checkpoint(env, &spec, header.clone(), state.clone(), None);
         let count = branches.len();
         self.drop_merged_branches(&header, branches);
-        let from = io::Origin::Checkpoint { header: header.clone(), state: state.clone() };
+        let from = interface::Origin::Checkpoint { header: header.clone(), state: state.clone() };
         self.start_loop(env, from);
         // Retry the unreadable branches later, so that the task makes progress meanwhile.
         let later = env.now.at + env.config.timing.silence_floor;

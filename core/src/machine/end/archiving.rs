@@ -13,7 +13,7 @@ use crate::aside;
 use crate::claim::Phase;
 use crate::family::{self, Parent};
 use crate::ids::{Kind, Name, RunId, SessionId};
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::limits;
 use crate::machine::begin::last_run::MissedEnds;
 use crate::machine::{Env, Machine, MachineConfig};
@@ -104,7 +104,7 @@ impl Env {
         self.retired.relay.update(tombstone, self.now.at);
         let Archives { replicated, cached } = &mut *self.retired.archives.write();
         let (to, other) =
-            if tombstone.in_ledger { (cached, replicated) } else { (replicated, cached) };
+            if tombstone.in_store { (cached, replicated) } else { (replicated, cached) };
         // The other archive has the name only if the task's mode has changed.
         if other.get(&tombstone.name).is_some_and(|known| known.epoch > tombstone.epoch) {
             return false;
@@ -113,7 +113,7 @@ impl Env {
         to.set_time(self.now.at);
         // A tombstone that was stored before 0.5.0 lacks the mark.
         let is_actor = !tombstone.is_expired() && self.config.actor_kinds.contains(&tombstone.kind);
-        match is_actor && !tombstone.is_closed_actor && !tombstone.in_ledger {
+        match is_actor && !tombstone.is_closed_actor && !tombstone.in_store {
             true => to.insert(&Tombstone { is_closed_actor: true, ..tombstone.clone() }),
             false => to.insert(tombstone),
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Name, RunId};
-use crate::io::{CallError, Cause};
+use crate::interface::{CallError, Cause};
 use crate::machine::activity::Activity;
 use crate::machine::local::{Arrival, Caller, Local, Purpose};
 use crate::machine::phases::StoppedPhase;

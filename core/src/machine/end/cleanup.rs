@@ -9,7 +9,7 @@ use crate::archive::Tombstone;
 use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Kind, RunId};
-use crate::io::{Action, Cause, Notice};
+use crate::interface::{Action, Cause, Notice};
 use crate::machine::Env;
 use crate::machine::activity::Activity;
 use crate::machine::copies::Copies;
@@ -490,7 +490,7 @@ impl Task {
         }
         let tombstone = env.tombstone(&self.name);
         // The spec of a failed run may be that of a retry, whose claim is on its way.
-        let is_final = |it: &&Tombstone| it.in_ledger || it.phase != Phase::Failed;
+        let is_final = |it: &&Tombstone| it.in_store || it.phase != Phase::Failed;
         if tombstone.as_ref().filter(is_final).is_some_and(|it| self.forget_if_retired(env, it)) {
             return;
         }

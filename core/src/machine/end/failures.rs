@@ -12,7 +12,7 @@ use super::retire::RetireStage;
 use crate::archive::{Failure, Tombstone};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Kind, Name};
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::record::NodeRecord;

@@ -56,7 +56,7 @@ use crate::branch::Header;
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::declared::UNDECLARED;
 use crate::ids::{RunId, SessionId};
-use crate::io::{Action, CallError, Cause, Notice, Outcome, Stop, Stuck};
+use crate::interface::{Action, CallError, Cause, Notice, Outcome, Stop, Stuck};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::Env;

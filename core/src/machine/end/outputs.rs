@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::claim::{Claim, Spec};
 use crate::ids::{Name, NodeId, RunId, SessionId};
-use crate::io::Action;
+use crate::interface::Action;
 use crate::limits;
 use crate::machine::copies::{Copies, END_POSITION};
 use crate::machine::task::Task;

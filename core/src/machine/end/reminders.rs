@@ -48,7 +48,7 @@ impl TombstoneRelay {
     /// Updates a relayed tombstone if the task has slept again or ended, so that new peers learn nothing outdated.
     pub(super) fn update(&mut self, later: &Tombstone, now: Time) {
         if let Some(known) = self.by_name.get_mut(&later.name)
-            && later.in_ledger
+            && later.in_store
             && later.covers_claim(&known.tombstone.claim())
         {
             (known.tombstone, known.age_measured_at) = (later.clone(), now);
@@ -72,7 +72,7 @@ impl Env {
     /// Keeps a tombstone for new peers if it has replaced a claim that its session may never retract.
     pub(super) fn relay_tombstone(&mut self, tombstone: &Tombstone, claim: &Claim) {
         let is_retracted = claim.session == tombstone.session || claim.session == self.config.me;
-        if !tombstone.in_ledger || is_retracted || claim.phase == Phase::Superseded {
+        if !tombstone.in_store || is_retracted || claim.phase == Phase::Superseded {
             return;
         }
         let (at, reminders) = (self.now.at, &mut self.retired.relay);

@@ -26,7 +26,7 @@ impl Task {
             || env.is_void(claim)
             || env.known.claims.is_released(claim)
             || claim.session == tombstone.session && claim.run == tombstone.run;
-        if has_stopped || tombstone.in_ledger {
+        if has_stopped || tombstone.in_store {
             env.relay_tombstone(&tombstone, claim);
             return true;
         }
@@ -42,7 +42,7 @@ impl Task {
             return;
         }
         // The store may have granted the peer the task, so drop the tombstone and let it decide.
-        if tombstone.in_ledger {
+        if tombstone.in_store {
             env.unarchive(&self.name);
         } else {
             self.restore_end(env, &tombstone);
@@ -65,8 +65,7 @@ impl Task {
 
     /// Restores the end of a run, or of a later one, if it is in the replicated archive.
     pub(crate) fn restore_end_of_run(&mut self, env: &mut Env, run: RunId) {
-        let tombstone =
-            env.tombstone(&self.name).filter(|it| !it.in_ledger && it.includes_run(run));
+        let tombstone = env.tombstone(&self.name).filter(|it| !it.in_store && it.includes_run(run));
         if let Some(tombstone) = tombstone.filter(|it| !self.has_continued_past_tombstone(it)) {
             self.restore_end(env, &tombstone);
         }

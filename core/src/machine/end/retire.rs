@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::archive::{Body, Tombstone};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId};
-use crate::io::Action;
+use crate::interface::Action;
 use crate::limits;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
@@ -104,8 +104,8 @@ impl Task {
 
     pub(crate) fn retire_if_due(&mut self, env: &mut Env) {
         let Some(at) = self.published_end_at() else { return self.rare.retiring = None };
-        let in_ledger = self.is_in_store(env);
-        if !(in_ledger || self.rare.retiring.is_some()) || !env.may_retire() {
+        let in_store = self.is_in_store(env);
+        if !(in_store || self.rare.retiring.is_some()) || !env.may_retire() {
             return;
         }
         let (now, timeout) = (env.now.at, env.config.timing.convergence());
@@ -115,7 +115,7 @@ impl Task {
         let Some(end) = self.end.as_deref() else { return };
         let is_expired = now.since(at) >= self.retention(env) || end.claim.output_expired;
         let due = match self.rare.retiring {
-            None if in_ledger => at + env.retire_delay(),
+            None if in_store => at + env.retire_delay(),
             _ if is_expired => now,
             // A replica may still send the output.
             Some(RetireStage::Due(since)) if end.lacks_output => since + timeout * 2,
@@ -128,7 +128,7 @@ impl Task {
         } else if is_expired
             || end.lacks_output
             || self.rare.retiring == Some(RetireStage::Evicted)
-            || (in_ledger && end.claim.phase != Phase::Finished)
+            || (in_store && end.claim.phase != Phase::Finished)
         {
             self.retire_end(env, None);
         } else {
@@ -202,20 +202,20 @@ impl Task {
     /// A tombstone for this node's claim, with an age of zero and without an output.
     pub(crate) fn make_tombstone(&self, env: &Env) -> Option<Tombstone> {
         let local = self.local.as_deref()?;
-        let (claim, in_ledger) = (local.claim(), self.is_in_store(env));
+        let (claim, in_store) = (local.claim(), self.is_in_store(env));
         let is_deleted = claim.is_deletion();
         let last = self.rare.last_progress.as_deref().filter(|(run, _)| *run == claim.run);
         let progress = last.map(|(_, progress)| progress.clone());
         let progress = progress.or_else(|| local.latest.as_deref()?.progress.clone());
-        let context = local.spec.context.clone().filter(|_| !in_ledger);
+        let context = local.spec.context.clone().filter(|_| !in_store);
         let end = self.end.as_deref().filter(|end| end.claim.run == claim.run);
         let record = end.and_then(|end| end.flow_record.clone());
         let mut body = Body { note: claim.note, progress, context, record, ..Body::default() };
-        let can_be_retried = claim.phase == Phase::Failed && !in_ledger;
+        let can_be_retried = claim.phase == Phase::Failed && !in_store;
         if can_be_retried {
             (body.args, body.nodes) = (local.spec.args.clone(), local.spec.nodes.clone());
         }
-        let pinned = !in_ledger && !claim.output_expired && env.has_living_parent(&self.name);
+        let pinned = !in_store && !claim.output_expired && env.has_living_parent(&self.name);
         if pinned && local.spec.args.len() <= MAX_CHILD_ARGS {
             body.args = local.spec.args.clone();
         }
@@ -236,10 +236,10 @@ impl Task {
             retention,
             checkpointed: claim.checkpointed,
             pinned,
-            in_ledger,
+            in_store,
             was_quiet: local.is_quiet(),
             is_closed_actor: !is_deleted
-                && !in_ledger
+                && !in_store
                 && env.config.actor_kinds.contains(&local.spec.kind),
             is_resolved: false,
             body: (!claim.output_expired).then_some(body),
@@ -269,7 +269,7 @@ impl Task {
             env.scheduler.dirty.insert(self.name.clone());
         }
         // If a store records the task, it stops this node's outdated run, so nothing is done here.
-        if !tombstone.in_ledger {
+        if !tombstone.in_store {
             self.restore_end(env, tombstone);
             self.purge_when_stopped = true;
         }
@@ -345,7 +345,7 @@ impl Task {
     fn is_retired(&self, tombstone: &Tombstone, run: RunId) -> bool {
         let is_above = |epoch| epoch > tombstone.epoch;
         let end = self.end.as_deref().filter(|end| end.claim.run == run);
-        let may_continue = tombstone.in_ledger || tombstone.phase == Phase::Failed;
+        let may_continue = tombstone.in_store || tombstone.phase == Phase::Failed;
         let has_continued = run == tombstone.run
             && may_continue
             && self.checkpoints(run).any(|header| is_above(header.position.epoch));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::branch::Header;
 use crate::claim::{Phase, RunCommand};
 use crate::ids::RunId;
-use crate::io::{CallError, Cause};
+use crate::interface::{CallError, Cause};
 use crate::machine::Env;
 use crate::machine::local::{Caller, Purpose};
 use crate::machine::task::Task;
@@ -81,8 +81,7 @@ impl Task {
         };
         // Write a `Run` command to override any pause, which must be from before the failure. A retired run always
         // needs one: its commands are forgotten, but a departed node's gossip can bring a pause back.
-        let was_retired =
-            env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_ledger);
+        let was_retired = env.tombstone(&self.name).is_some_and(|it| it.run == run && !it.in_store);
         // A flow's record lists each retry, so a flow needs the command too.
         let is_logged = last.as_ref().is_some_and(|(header, _)| header.trail.is_some())
             && !self.is_in_store(env)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::ids::SessionId;
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::machine::Env;
 use crate::members::Peer;
 use crate::record::NodeState;

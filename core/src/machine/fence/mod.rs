@@ -26,7 +26,7 @@ pub(crate) mod stall;
 use std::collections::BTreeSet;
 
 use crate::ids::SessionId;
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::Local;
 use crate::machine::task::Task;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::ids::Name;
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::machine::Machine;
 use crate::machine::local::Local;
 use crate::time::Time;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::claim::Spec;
 use crate::ids::{Name, NodeId, RunId, SessionId};
-use crate::io::CallError;
+use crate::interface::CallError;
 use crate::machine::activity::Activity;
 use crate::machine::local::{Caller, Local};
 use crate::machine::task::Task;

@@ -10,7 +10,7 @@ use crate::branch::Position;
 use crate::claim::Phase;
 use crate::deaths::MIN_KILL_DELAY;
 use crate::ids::{Name, SessionId};
-use crate::io::{Action, Gone, Notice};
+use crate::interface::{Action, Gone, Notice};
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::Local;
 use crate::machine::phases::FinalPhase;
@@ -183,7 +183,7 @@ impl Task {
             if matches!(why, StopReason::Transfer | StopReason::Reconcile) {
                 *why = StopReason::Release;
             }
-            let how = crate::io::Stop::AtStepEnd { grace: LAST_STEP_GRACE };
+            let how = crate::interface::Stop::AtStepEnd { grace: LAST_STEP_GRACE };
             env.push(Action::Stop { name: self.name.clone(), how });
         } else {
             self.stop_for(env, StopReason::Release, LAST_STEP_GRACE);

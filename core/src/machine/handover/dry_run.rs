@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::claim::{Phase, Spec};
 use crate::ids::{Kind, Name, NodeId, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::machine::blocker::MissingNode;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};

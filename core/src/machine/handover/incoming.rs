@@ -5,7 +5,7 @@ use super::transfer::RESEND_INTERVAL;
 use crate::branch::Header;
 use crate::claim::{Claim, DesiredState, Phase, Spec};
 use crate::ids::{RunId, SessionId};
-use crate::io::{self, Cause, Notice};
+use crate::interface::{self, Cause, Notice};
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::activity::Activity;
@@ -248,7 +248,7 @@ impl Task {
         match final_checkpoint {
             None => match self.local.as_deref().is_some_and(|local| local.prior.checkpointed) {
                 true => self.recover_state(env),
-                false => self.start_loop(env, io::Origin::Initial),
+                false => self.start_loop(env, interface::Origin::Initial),
             },
             Some(header) => {
                 if let Some(local) = &mut self.local {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::claim::InterruptedStep;
 use crate::ids::RunId;
-use crate::io::{CutStep, Notice};
+use crate::interface::{CutStep, Notice};
 use crate::machine::Env;
 use crate::machine::task::Task;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::ids::SessionId;
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::machine::local::Local;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};

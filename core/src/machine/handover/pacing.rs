@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::drain::Drain;
 use crate::ids::{Name, SessionId};
-use crate::io::{Action, Congestion};
+use crate::interface::{Action, Congestion};
 use crate::machine::Env;
 use crate::machine::activity::Activity;
 use crate::machine::local::Local;

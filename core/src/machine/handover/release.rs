@@ -6,7 +6,7 @@ use super::drain::Drain;
 use crate::branch::Position;
 use crate::claim::Phase;
 use crate::ids::{Name, SessionId};
-use crate::io::Cause;
+use crate::interface::Cause;
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::Activity;

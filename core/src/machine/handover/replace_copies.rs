@@ -10,7 +10,7 @@ use super::drain::Drain;
 use crate::branch::{Header, Position};
 use crate::claim::{Claim, Phase};
 use crate::ids::{Name, RunId, SessionId};
-use crate::io::{Action, Cause, Gone};
+use crate::interface::{Action, Cause, Gone};
 use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::copies::{Copies, END_POSITION};
 use crate::machine::local::Purpose;

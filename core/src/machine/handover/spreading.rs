@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::ids::SessionId;
-use crate::io::Cause;
+use crate::interface::Cause;
 use crate::machine::activity::Activity;
 use crate::machine::local::Local;
 use crate::machine::task::Task;

@@ -1,7 +1,7 @@
 //! The last node keeps running the tasks that only it has, until another node joins or the drain times out (Rule 46).
 
 use crate::claim::Phase;
-use crate::io::{Cause, Notice};
+use crate::interface::{Cause, Notice};
 use crate::machine::activity::Activity;
 use crate::machine::local::{Local, Purpose};
 use crate::machine::task::Task;

@@ -12,7 +12,7 @@ use crate::branch::Position;
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::deaths::CrashStatus;
 use crate::ids::SessionId;
-use crate::io::{Action, Cause, Notice, Stop};
+use crate::interface::{Action, Cause, Notice, Stop};
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::Env;

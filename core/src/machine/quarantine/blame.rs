@@ -9,7 +9,7 @@ use crate::deaths::{
     Death, Deaths, MIN_KILL_DELAY, SUSPECT_THRESHOLD, process_hash, revision_hash,
 };
 use crate::ids::{Name, RunId, SessionId};
-use crate::io::{Cause, Gone};
+use crate::interface::{Cause, Gone};
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::activity::Activity;

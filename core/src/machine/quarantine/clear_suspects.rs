@@ -3,7 +3,7 @@
 
 use crate::claim::Phase;
 use crate::deaths::{Deaths, SUSPECT_THRESHOLD};
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::machine::local::Local;
 use crate::machine::phases::StoppedPhase;
 use crate::machine::task::Task;

@@ -6,7 +6,7 @@ use crate::branch::Position;
 use crate::claim::{Claim, Phase};
 use crate::deaths::{CrashStatus, SUSPECT_THRESHOLD};
 use crate::ids::{Name, NodeId, SessionId};
-use crate::io::{Gone, Notice};
+use crate::interface::{Gone, Notice};
 use crate::machine::activity::Activity;
 use crate::machine::local::{Local, Purpose};
 use crate::machine::phases::StoppedPhase;

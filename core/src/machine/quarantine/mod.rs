@@ -36,7 +36,7 @@ use super::phases::StoppedPhase;
 use super::task::Task;
 use super::{Env, Machine};
 use crate::ids::Name;
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::time::Time;
 
 impl Task {

@@ -4,7 +4,7 @@
 //! notifies a replica before it leaves its wait. That costs a round trip, which only tasks with a crash against them
 //! pay: the first crash counts against every task, and delays none.
 
-use crate::io::Action;
+use crate::interface::Action;
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::task::Task;

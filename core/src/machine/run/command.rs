@@ -2,7 +2,7 @@
 
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::{RunId, SessionId};
-use crate::io::{Action, CallError};
+use crate::interface::{Action, CallError};
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::{Caller, Local, ResumeMode};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::command::CommandTarget;
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::CallError;
+use crate::interface::CallError;
 use crate::machine::local::Caller;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};

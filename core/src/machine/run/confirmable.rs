@@ -5,7 +5,7 @@
 use crate::branch::Position;
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
-use crate::io::Action;
+use crate::interface::Action;
 use crate::lease::Epoch;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::branch::Header;
 use crate::claim::Claim;
 use crate::ids::SessionId;
-use crate::io::Action;
+use crate::interface::Action;
 use crate::machine::Env;
 use crate::machine::activity::Activity;
 use crate::machine::copies::Copies;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::claim::FailedAttempts;
 use crate::ids::{NodeId, SessionId};
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::lease::Epoch;
 use crate::limits;
 use crate::machine::Env;

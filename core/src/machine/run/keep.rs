@@ -9,7 +9,7 @@ use litemap::LiteMap;
 use crate::branch::{Admission, Header, Position};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{RunId, SessionId};
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};

@@ -4,7 +4,7 @@ use crate::branch::{Branches, Header};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::declared::UNDECLARED;
 use crate::ids::{Name, SessionId};
-use crate::io::{Cause, Notice};
+use crate::interface::{Cause, Notice};
 use crate::limits;
 use crate::machine::activity::Activity;
 use crate::machine::begin::recover::FETCH_RETRY_INTERVAL;

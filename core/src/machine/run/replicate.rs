@@ -11,7 +11,7 @@ use crate::branch::{Ancestor, Header, Position, Wait, higher_floor};
 use crate::claim::{Claim, Phase};
 use crate::deaths;
 use crate::ids::{RunId, SessionId};
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::limits;
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::branch::{Position, higher_floor};
 use crate::claim::Phase;
 use crate::ids::{Name, NodeId, SessionId};
-use crate::io::Notice;
+use crate::interface::Notice;
 use crate::machine::activity::Activity;
 use crate::machine::begin::recover::transfer_timeout;
 use crate::machine::local::Local;

@@ -8,7 +8,7 @@ use super::command::CommandTarget;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{Kind, RunId};
-use crate::io::{Action, Origin};
+use crate::interface::{Action, Origin};
 use crate::machine::Env;
 use crate::machine::activity::{Activity, StopReason};
 use crate::machine::local::{Caller, Local};

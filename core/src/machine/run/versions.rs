@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::branch::Header;
 use crate::ids::{Kind, Name, RunId};
-use crate::io::Action;
+use crate::interface::Action;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine};
 use crate::record::Versions;

@@ -1,7 +1,7 @@
 //! Tells newly linked nodes which sessions are gone, because gossip still lists those sessions for a while.
 
 use crate::ids::SessionId;
-use crate::io::{Action, Gone};
+use crate::interface::{Action, Gone};
 use crate::limits;
 use crate::machine::{Env, MAX_FORGOTTEN, Machine};
 use crate::message::Message;

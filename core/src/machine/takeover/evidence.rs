@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::relayed_headers::HeaderRequests;
 use crate::claim::Claim;
 use crate::ids::{Name, SessionId};
-use crate::io::{Action, Gone, Notice};
+use crate::interface::{Action, Gone, Notice};
 use crate::machine::activity::Activity;
 use crate::machine::conflict::PeerConflicts;
 use crate::machine::fence::isolation::Isolation;

@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
-use crate::io::{Cause, Gone, Notice};
+use crate::interface::{Cause, Gone, Notice};
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
 use crate::machine::{Env, MAX_FORGOTTEN, Machine, TICK_INTERVAL};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::world::{Disk, Fate, Fault, Setup, World, name};
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{CallError, Event, Notice};
+use crate::interface::{CallError, Event, Notice};
 use crate::lease::Epoch;
 use crate::message::{Message, Question, Refusal};
 use crate::nodes::Nodes;

@@ -6,7 +6,7 @@ use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::machine::env::Outbox;
 use crate::machine::fence::stall::ProcessHealth;
 use crate::machine::knowledge::KnownNames;

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::world::{Disk, Setup, name};
 use crate::claim::{Claim, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
-use crate::io::{Action, CallError, Cause, Event, Now};
+use crate::interface::{Action, CallError, Cause, Event, Now};
 use crate::machine::local::Purpose;
 use crate::machine::task::Task;
 use crate::machine::{Env, Machine, OnLostState};

@@ -10,7 +10,7 @@ use super::world::World;
 use crate::branch::{Ancestor, Header, Position};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{Kind, Name, RunId, SessionId};
-use crate::io::{Action, CallError, Cause, Event, Gone, Now, Stop};
+use crate::interface::{Action, CallError, Cause, Event, Gone, Now, Stop};
 use crate::laws::{claim, desired, name, phase, run, session};
 use crate::lease::Epoch;
 use crate::machine::Machine;

@@ -18,11 +18,11 @@ use rand::{RngExt, SeedableRng};
 use super::world::{Coverage, Disk, MS, Noise, Setup, World, name};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{Name, RunId, SessionId};
-use crate::io::Event;
+use crate::interface::Event;
 use crate::machine::OnLostState;
 use crate::record::NodeState;
 use crate::rows;
-use crate::rows::stale::{ClaimReview, ROW_READ_INTERVAL, Verdict};
+use crate::rows::stale::{ClaimReview, ROW_READ_INTERVAL, ReviewOutcome};
 use crate::time::Time;
 use crate::timing::Timing;
 
@@ -341,7 +341,7 @@ impl Run {
     fn review_claims(&mut self) {
         let now = self.world.now;
         for (at, peer) in self.world.take_relinked() {
-            for claim in self.world.nodes[&at].machine.external_claims_of(&peer) {
+            for claim in self.world.nodes[&at].machine.store_claims_of(&peer) {
                 let review = ClaimReview::begin(claim.run.uuid, peer.to_string(), &claim.phase);
                 self.reviews.extend(review.map(|review| (now, at.clone(), claim, review)));
             }
@@ -355,9 +355,9 @@ impl Run {
                 session: None,
             });
             match review.judge(row.as_ref(), None) {
-                Verdict::Keep => {}
-                Verdict::Drop => self.world.give(&at, Event::ClaimOverruled(Box::new(claim))),
-                Verdict::ReadAgain(review) => {
+                ReviewOutcome::Keep => {}
+                ReviewOutcome::Drop => self.world.give(&at, Event::ClaimOverruled(Box::new(claim))),
+                ReviewOutcome::ReadAgain(review) => {
                     self.reviews.push((now + ROW_READ_INTERVAL, at, claim, review));
                 }
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::world::{MS, Setup, World};
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::mode::Mode;
 
 const S: Duration = Duration::from_secs(1);

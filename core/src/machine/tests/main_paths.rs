@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::world::{MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, RunId, SessionId};
-use crate::io::{Action, CallError, Event};
+use crate::interface::{Action, CallError, Event};
 
 const S: Duration = Duration::from_secs(1);
 

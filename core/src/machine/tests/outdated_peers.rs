@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::world::{Disk, Setup, World};
 use crate::ids::SessionId;
-use crate::io::{CallError, Event};
+use crate::interface::{CallError, Event};
 use crate::record::NodeState;
 
 const S: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::world::{Fate, Fault, MS, Setup, World, name};
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::machine::run::backpressure::MAX_WINDOW;
 use crate::message::Message;
 

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::world::{MS, World, name};
 use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, RunId};
-use crate::io::Event;
+use crate::interface::Event;
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{CallError, Notice};
+use crate::interface::{CallError, Notice};
 use crate::message::Refusal;
 use crate::reason::StartReason;
 

@@ -9,7 +9,7 @@ use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::branch::{Header, Position};
 use crate::claim::{Claim, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice, Stuck};
+use crate::interface::{Action, Event, Notice, Stuck};
 use crate::lease::Epoch;
 use crate::message::{Message, Rejection};
 use crate::record::NodeState;

@@ -9,7 +9,7 @@ use super::world::{MS, Setup, World, name};
 use crate::claim::{Claim, Phase};
 use crate::deaths::Deaths;
 use crate::ids::{NodeId, RunId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
 use crate::mode::TakeoverTerms;

@@ -8,7 +8,7 @@ use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::{NodeId, RunId, SessionId};
-use crate::io::{Action, CallError, Event, Notice};
+use crate::interface::{Action, CallError, Event, Notice};
 use crate::message::Message;
 use crate::placement;
 

@@ -8,7 +8,7 @@ use super::world::{Fate, Fault, MS, Setup, World, name};
 use crate::branch::Ancestor;
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice};
+use crate::interface::{Action, Event, Notice};
 use crate::lease::Epoch;
 use crate::machine::activity::Activity;
 use crate::message::Message;

@@ -8,7 +8,7 @@ use super::rules_claims::{publish, short};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Claim, Phase, RunCommand, Spec};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
 use crate::record::NodeState;

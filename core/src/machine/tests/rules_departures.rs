@@ -8,7 +8,7 @@ use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::Phase;
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Cause, Event, Gone, Notice};
+use crate::interface::{Cause, Event, Gone, Notice};
 use crate::members::Members;
 use crate::message::Message;
 use crate::record::NodeState;

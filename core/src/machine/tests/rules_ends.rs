@@ -10,7 +10,7 @@ use super::world::{Disk, MS, Setup, World, name};
 use crate::branch::Wait;
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::lease::Epoch;
 use crate::machine::activity::Activity;
 use crate::message::Message;

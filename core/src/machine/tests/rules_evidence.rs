@@ -10,7 +10,7 @@ use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, Stretch, World, name};
 use crate::claim::Phase;
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Gone, Notice};
+use crate::interface::{Event, Gone, Notice};
 use crate::members::Members;
 use crate::message::Message;
 use crate::mode::Mode;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{Disk, MS, Setup, Stretch, World, name};
 use crate::claim::Phase;
 use crate::ids::SessionId;
-use crate::io::{CallError, Event, Notice};
+use crate::interface::{CallError, Event, Notice};
 use crate::message::Message;
 use crate::mode::Mode;
 use crate::record::NodeState;

@@ -12,7 +12,7 @@ use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::branch::{Header, Position};
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::machine::OnLostState;
 use crate::message::Message;
 use crate::mode::Mode;

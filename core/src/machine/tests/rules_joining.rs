@@ -7,7 +7,7 @@ use super::rules_claims::{session, short};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{CallError, Event, Notice};
+use crate::interface::{CallError, Event, Notice};
 use crate::message::{Message, Refusal};
 use crate::record::NodeState;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::world::{MS, Setup, World, name};
 use crate::claim::{Phase, Spec};
 use crate::ids::{Kind, RunId, SessionId};
-use crate::io::{CallError, Event};
+use crate::interface::{CallError, Event};
 use crate::message::{Message, Refusal};
 use crate::record::Load;
 

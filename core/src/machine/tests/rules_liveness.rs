@@ -8,7 +8,7 @@ use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Claim, Phase, Spec};
 use crate::deaths::Deaths;
 use crate::ids::{NodeId, RunId, SessionId};
-use crate::io::{Event, Gone, Notice};
+use crate::interface::{Event, Gone, Notice};
 use crate::lease::Epoch;
 use crate::members::Members;
 use crate::message::Message;

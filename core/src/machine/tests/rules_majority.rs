@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{Disk, Setup, World};
 use crate::claim::Phase;
 use crate::ids::SessionId;
-use crate::io::{CallError, Event};
+use crate::interface::{CallError, Event};
 use crate::message::Message;
 use crate::mode::Mode;
 

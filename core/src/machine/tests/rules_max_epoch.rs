@@ -7,7 +7,7 @@ use super::rules_claims::{claim, publish, short};
 use super::world::{Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::Event;
+use crate::interface::Event;
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{Disk, Setup, World};
 use crate::claim::Phase;
 use crate::ids::SessionId;
-use crate::io::CallError;
+use crate::interface::CallError;
 use crate::message::Refusal;
 use crate::nodes::Nodes;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::world::{CrashTrigger, Disk, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice};
+use crate::interface::{Action, Event, Notice};
 use crate::record::NodeState;
 use crate::time::Time;
 

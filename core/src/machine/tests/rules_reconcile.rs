@@ -10,7 +10,7 @@ use super::world::{Disk, MS, Setup, World, name};
 use crate::branch::Header;
 use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, RunId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::machine::OnLostState;
 use crate::machine::activity::{Activity, StopReason};
 use crate::message::Message;

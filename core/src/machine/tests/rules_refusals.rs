@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::world::{MS, World};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Gone, Notice};
+use crate::interface::{Event, Gone, Notice};
 use crate::members::Members;
 use crate::record::NodeState;
 use crate::time::Time;

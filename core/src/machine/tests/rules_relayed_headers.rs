@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::Phase;
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::members::Members;
 use crate::message::{Message, RelayedHeader};
 use crate::record::NodeState;

@@ -7,7 +7,7 @@ use super::rules_ends::holders;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::message::Message;
 use crate::record::NodeState;
 use crate::time::Time;

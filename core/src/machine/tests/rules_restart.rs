@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::Phase;
 use crate::ids::SessionId;
-use crate::io::Event;
+use crate::interface::Event;
 use crate::record::NodeState;
 use crate::time::Time;
 

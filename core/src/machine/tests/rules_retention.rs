@@ -6,7 +6,7 @@ use super::rules_claims::{claim, publish, run, short};
 use super::world::{MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{CallError, Event, Notice};
+use crate::interface::{CallError, Event, Notice};
 use crate::message::Refusal;
 use crate::nodes::Nodes;
 use crate::placement::rendezvous;

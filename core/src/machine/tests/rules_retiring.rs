@@ -8,7 +8,7 @@ use super::world::{Disk, MS, Setup, World, name};
 use crate::archive::{Failure, Tombstone};
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{CallError, Event, Notice};
+use crate::interface::{CallError, Event, Notice};
 use crate::message::Message;
 use crate::mode::Mode;
 use crate::record::NodeRecord;

@@ -9,7 +9,7 @@ use super::world::{CrashTrigger, Disk, MS, Setup, World, name};
 use crate::branch::{Header, Wait};
 use crate::claim::{DesiredState, Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Action, CallError, Event};
+use crate::interface::{Action, CallError, Event};
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);

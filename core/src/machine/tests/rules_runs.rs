@@ -8,7 +8,7 @@ use super::rules_claims::{claim, publish, run, session, short};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Claim, DesiredState, Phase, RunCommand, Spec};
 use crate::ids::SessionId;
-use crate::io::{CallError, Event, Notice, Outcome};
+use crate::interface::{CallError, Event, Notice, Outcome};
 use crate::machine::activity::{Activity, StopReason};
 use crate::message::{Answer, Message, NameHistory, Verdict};
 use crate::record::NodeState;

@@ -9,7 +9,7 @@ use super::rules_claims::{claim, publish};
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Claim, Phase, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
-use crate::io::{Action, Cause, Event};
+use crate::interface::{Action, Cause, Event};
 use crate::lease::Epoch;
 use crate::message::{Answer, Message, NameHistory, Question, Refusal, Verdict};
 use crate::nodes::Nodes;

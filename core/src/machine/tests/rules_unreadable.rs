@@ -6,7 +6,7 @@ use super::rules_claims::short;
 use super::world::{Disk, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);
@@ -114,7 +114,7 @@ fn a_build_that_could_not_read_a_task_refuses_every_later_offer_of_it() {
     let epoch = mine.epoch.next();
     let forgetful = crate::claim::Claim { unreadable_by: None, version: u32::MAX, ..mine };
     let (idle, version, desired) = (false, Some(1), None);
-    let cause = crate::io::Cause::Moved;
+    let cause = crate::interface::Cause::Moved;
     world.record_messages = true;
     let offer = Message::Offer {
         claim: forgetful,

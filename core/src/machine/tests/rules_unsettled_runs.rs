@@ -9,7 +9,7 @@ use super::rules_claims::{claim, publish, run, short};
 use super::world::{Setup, World, name};
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
-use crate::io::{Event, Outcome};
+use crate::interface::{Event, Outcome};
 use crate::message::{Answer, Message, NameHistory, Verdict};
 
 const S: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use super::rules_claims::short;
 use super::world::{Disk, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::{Kind, SessionId};
-use crate::io::{Cause, Event, Notice};
+use crate::interface::{Cause, Event, Notice};
 use crate::timing::Timing;
 
 const S: Duration = Duration::from_secs(1);

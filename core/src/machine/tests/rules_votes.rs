@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use super::world::{Disk, MS, Setup, World, name};
 use crate::ids::SessionId;
-use crate::io::Event;
+use crate::interface::Event;
 use crate::machine::{Notice, OnLostState};
 use crate::message::Message;
 use crate::mode::Mode;

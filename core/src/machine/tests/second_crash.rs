@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::world::{Disk, MS, Setup, World};
 use crate::ids::SessionId;
-use crate::io::Event;
+use crate::interface::Event;
 use crate::message::Message;
 use crate::record::NodeState;
 

@@ -9,7 +9,7 @@ use super::rules_claims::short;
 use super::world::{Setup, World, name};
 use crate::claim::{Claim, Phase};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Gone};
+use crate::interface::{Event, Gone};
 use crate::members::Members;
 use crate::message::{Answer, Message, NameHistory, Verdict};
 use crate::record::NodeState;

@@ -8,7 +8,7 @@ use super::rules_claims::short;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{NodeId, SessionId};
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
 use crate::record::NodeState;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::machine::OnLostState;
 use crate::message::Message;
 use crate::mode::Mode;

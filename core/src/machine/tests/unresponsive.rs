@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::spread::{cluster, copies, start_at, web, worker};
 use super::world::{Fate, Fault, MS, Setup};
-use crate::io::Event;
+use crate::interface::Event;
 use crate::message::Message;
 
 const S: Duration = Duration::from_secs(1);

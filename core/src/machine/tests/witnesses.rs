@@ -98,7 +98,7 @@ fn a_node_that_has_the_name_on_its_disk_is_asked() {
     let (mut world, order) = stable(6);
     let run = crate::ids::RunId { number: 1, uuid: uuid::Uuid::from_u128(1) };
     let message = Message::FoundOnDisk { runs: vec![(name("a"), run, None)] };
-    world.give(&order[8], crate::io::Event::Message { from: order[7].clone(), message });
+    world.give(&order[8], crate::interface::Event::Message { from: order[7].clone(), message });
     world.run_for(S * 30);
     start_on(&mut world, &order[8], &order[8..]);
     world.run_for(MS * 10);

@@ -14,7 +14,7 @@ use super::record::Holder;
 use super::table::{Release, Table};
 use super::*;
 use crate::ids::{Name, NodeId, SessionId};
-use crate::io::Gone;
+use crate::interface::Gone;
 use crate::lease::Epoch;
 use crate::limits::{self, Copied};
 use crate::time::Time;

@@ -3,7 +3,7 @@ use crate::claim::Phase;
 use crate::rows::claimant::{self, ClaimContext, Claimant};
 use crate::rows::owner::{Observer, Owner, RowMatch, row_overrules_end};
 use crate::rows::placement::{Origin, Placement, PlacementResult, Step};
-use crate::rows::stale::{ClaimReview, Verdict};
+use crate::rows::stale::{ClaimReview, ReviewOutcome};
 
 fn gossiped(run: Uuid, state: GossipedState) -> GossipedRun {
     GossipedRun { run, state, has_row: true, is_expired: false }
@@ -33,10 +33,10 @@ fn a_claim_is_dropped_only_after_two_contradicting_reads_in_a_row() {
         for (sign, row) in &reads {
             let (path, verdict) =
                 (format!("{before}{sign}"), review.clone().judge(row.as_ref(), Some("winner")));
-            assert_eq!(verdict == Verdict::Drop, path.ends_with("ss"), "{path}");
+            assert_eq!(verdict == ReviewOutcome::Drop, path.ends_with("ss"), "{path}");
             let is_over = path.ends_with("ss") || *sign == 'c' || path.len() == 5;
-            assert_eq!(matches!(verdict, Verdict::ReadAgain(_)), !is_over, "{path}");
-            if let Verdict::ReadAgain(review) = verdict {
+            assert_eq!(matches!(verdict, ReviewOutcome::ReadAgain(_)), !is_over, "{path}");
+            if let ReviewOutcome::ReadAgain(review) = verdict {
                 open.push((path, review));
             }
         }

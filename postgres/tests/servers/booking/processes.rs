@@ -9,8 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use handover::errors::OutputError;
 use handover::inspect::Rest;
-use handover::{Node, NodeBuilder, NodeState, OutputError, Result, Timing};
+use handover::nodes::NodeState;
+use handover::{Node, NodeBuilder, Result, Timing};
 use handover_postgres::Postgres;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -189,7 +191,7 @@ impl Worker {
         command.args(["--exact", test]).env(WORKER, serde_json::to_string(self).unwrap());
         let process =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn();
-        let is_up = |it: &handover::PeerStatus| {
+        let is_up = |it: &handover::nodes::PeerStatus| {
             it.session.node.as_str() == self.id
                 && it.linked
                 && !it.kinds.is_empty()

@@ -12,9 +12,10 @@ mod tests;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use handover::errors::HandleError;
 use handover::inspect::{BulkCommand, TaskQuery};
 use handover::prelude::*;
-use handover::{Enqueue, HandleError, Node};
+use handover::{Enqueue, Node};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

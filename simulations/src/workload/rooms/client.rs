@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use handover::events::{EventPosition, Update};
-use handover::{Handle, Job, Node, Running};
+use handover::tasks::{Job, Running};
+use handover::{Handle, Node};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::kinds::{Event, Message, RunRoom, TaskRoom};

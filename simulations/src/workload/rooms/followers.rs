@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use handover::MailError;
+use handover::errors::MailError;
 use handover::events::{EventPosition, Update};
 
 use super::kinds::Event;

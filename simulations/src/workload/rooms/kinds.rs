@@ -4,7 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use handover::{Cx, Request, Result, Run, RunCx, Step, Task};
+use handover::names::Request;
+use handover::tasks::{Run, RunCx};
+use handover::{Cx, Result, Step, Task};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use handover::MailError;
+use handover::errors::MailError;
 use handover::events::{EventPosition, Update};
 use uuid::Uuid;
 

@@ -1,6 +1,6 @@
 //! The rules for calls: none fails, and none that was acknowledged is lost.
 
-use handover::MailError;
+use handover::errors::MailError;
 
 use super::{Faults, Room};
 use crate::fabric::Nanos;

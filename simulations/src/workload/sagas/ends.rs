@@ -1,6 +1,6 @@
 //! A saga ends in time and for a reason. It has then undone all of its work, or none.
 
-use handover::OutputError;
+use handover::errors::OutputError;
 
 use super::Verb;
 use super::bookings::Item;

@@ -12,7 +12,8 @@ mod plan;
 use std::time::Duration;
 
 use handover::inspect::{BulkCommand, TaskQuery};
-use handover::{Enqueue, Kind, Node, Task};
+use handover::tasks::Kind;
+use handover::{Enqueue, Node, Task};
 use tokio::time::{sleep, timeout};
 
 use self::flows::APPROVED;

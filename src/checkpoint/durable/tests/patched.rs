@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::*;
-use crate::post::attachment::{Attachment, own_state, reduce};
+use crate::messaging::attachment::{Attachment, own_state, reduce};
 
 fn noise(seed: u64, len: usize) -> String {
     let letters = SmallRng::seed_from_u64(seed).sample_iter(rand::distr::Alphanumeric);

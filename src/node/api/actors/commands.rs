@@ -6,13 +6,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::REOPEN_BACKOFF;
 use crate::codec;
+use crate::messaging::{Body, MAX_BODY, Undelivered};
 use crate::node::api::handle::asks::{ASK_TIMEOUT, start};
-use crate::node::backend::life::Life;
-use crate::node::backend::messages::{Errand, Key};
 use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
+use crate::node::messaging::actor_lifecycle::Life;
+use crate::node::messaging::calls::{Key, SendKind};
 use crate::node::{MailError, Node};
-use crate::post::{Body, MAX_BODY, Undelivered};
 use crate::rules::ids::Name;
 
 /// The name of the library's own messages to an actor. No handler has it.
@@ -48,7 +48,7 @@ impl Node {
         let message = codec::encode(&(SYSTEM, command, false), MAX_BODY).map_err(refused)?;
         let task = TaskRef::named(self.local(), name.clone());
         self.backend()
-            .send(&task, Errand::AskActor(Key::Fresh), ASK_TIMEOUT, Body::Encoded(message))
+            .send(&task, SendKind::AskActor(Key::Fresh), ASK_TIMEOUT, Body::Encoded(message))
             .await
     }
 

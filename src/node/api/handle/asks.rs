@@ -10,13 +10,13 @@ use tokio::time::sleep;
 
 use super::Handle;
 use super::effects::Transaction;
+use crate::messaging::{Body, Message};
 use crate::node::api::node::Node;
-use crate::node::backend::messages::{Errand, Key, deliver_within, open_answer};
 use crate::node::backend::starts::{Args, NewRun};
 use crate::node::backend::task::TaskRef;
+use crate::node::messaging::calls::{Key, SendKind, deliver_within, open_answer};
 use crate::node::shared::error::RunError;
-use crate::node::shared::mail::MailError;
-use crate::post::{Body, Message};
+use crate::node::shared::send::MailError;
 use crate::registry::TaskState;
 use crate::rules::backoff::Backoff;
 use crate::rules::ids::SessionId;
@@ -53,7 +53,7 @@ impl<T> Handle<T> {
     ///
     /// The call has a key, which the task's checkpoints keep together with the first answer. A
     /// repetition gets that answer. Only if the state has lost the call too does the task handle
-    /// it again. So answer with [`Request::answer`](crate::Request::answer),
+    /// it again. So answer with [`Request::answer`](crate::names::Request::answer),
     /// and no answered call is lost or doubled.
     ///
     /// If you drop the future, the task may still handle the call.
@@ -120,13 +120,13 @@ impl<T: 'static, R: Message> IntoFuture for Asking<T, R> {
         Box::pin(async move {
             let (node, task) = (&to.node, to.recipient()?);
             let lasting = key.is_none().then(|| Transaction::next_key(&task.name, None)).flatten();
-            let errand = Errand::Ask(Key::of(key.as_deref(), lasting));
+            let send_kind = SendKind::Ask(Key::of(key.as_deref(), lasting));
             let mut call = match &start {
                 Some((kind, args)) => {
                     let new = NewRun::new(task.name.as_str(), kind, &**args);
-                    Box::pin(start_and_ask((node, task), new, errand, timeout, message))
+                    Box::pin(start_and_ask((node, task), new, send_kind, timeout, message))
                 }
-                None => deliver_within(node.backend(), task, errand, timeout, message),
+                None => deliver_within(node.backend(), task, send_kind, timeout, message),
             };
             open_answer(task, node.reporting_cycle(Pin::new(&mut call)).await?)
         })
@@ -137,13 +137,13 @@ impl<T: 'static, R: Message> IntoFuture for Asking<T, R> {
 pub(crate) async fn start_and_ask(
     (node, named): (&Node, &TaskRef),
     new: NewRun<'_>,
-    errand: Errand<'_>,
+    send_kind: SendKind<'_>,
     patience: Duration,
     message: Body,
 ) -> Result<(Body, SessionId), MailError> {
     let Ok(bytes) = message.encoded() else {
         // The delivery reports the error.
-        return deliver_within(node.backend(), named, errand, patience, message).await;
+        return deliver_within(node.backend(), named, send_kind, patience, message).await;
     };
     let (limit, mut backoff) = (TimeLimit::new(patience), START_BACKOFF);
     let left = || limit.left();
@@ -158,11 +158,11 @@ pub(crate) async fn start_and_ask(
             Some(_) => named.clone(),
         };
         let result =
-            deliver_within(node.backend(), &task, errand, left(), Body::Encoded(bytes.clone()))
+            deliver_within(node.backend(), &task, send_kind, left(), Body::Encoded(bytes.clone()))
                 .await;
         // A store has the last word on its runs, and a handle from `run` means only that run.
         let may_come = named.run.is_none()
-            && !node.local().board.view().closed
+            && !node.local().shared_state.view().closed
             && !node.0.has_runs_in_store()
             && state().is_none_or(|state| match state {
                 TaskState::Paused | TaskState::Quarantined => false,

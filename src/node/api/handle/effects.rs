@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::messaging::CallId;
 use crate::mutex::Mutex;
 use crate::node::Node;
-use crate::node::backend::messages::LastingKey;
-use crate::post::Ticket;
+use crate::node::messaging::calls::LastingKey;
 use crate::rules::ids::Name;
 
 tokio::task_local! {
@@ -102,13 +102,13 @@ impl State {
 }
 
 impl Node {
-    /// Lets tasks forget the keys of [lasting](Ticket::lasting) calls that nobody repeats any more.
+    /// Lets tasks forget the keys of [lasting](CallId::lasting) calls that nobody repeats any more.
     pub(crate) fn release_keys(&self, keys: &[(Name, String)]) {
-        let office = &self.local().board.tasks;
+        let router = &self.local().shared_state.tasks;
         for (name, key) in keys {
             let owner = self.registry().get(name).map(|entry| entry.session);
-            if let Some(owner) = owner.filter(|it| office.has_record(it)) {
-                office.confirm(&owner, name, &Ticket::lasting(key));
+            if let Some(owner) = owner.filter(|it| router.has_record(it)) {
+                router.confirm(&owner, name, &CallId::lasting(key));
             }
         }
     }

@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 
 use super::Handle;
 use crate::codec;
-use crate::node::backend::feed::{Item, Reader};
-use crate::node::shared::mail::MailError;
-use crate::post::EventPosition;
+use crate::messaging::EventPosition;
+use crate::node::messaging::feed::{Item, Reader};
+use crate::node::shared::send::MailError;
 
 /// An item of a [`Subscription`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ impl<T> Handle<T> {
 
 impl<E> Subscribing<E> {
     /// Delivers each event only when the state of its step is saved, as for
-    /// [`Request::answer`](crate::Request::answer). By default, events come
+    /// [`Request::answer`](crate::names::Request::answer). By default, events come
     /// at once, and may be [rolled back](Update::RolledBack).
     ///
     /// Use saved events for facts, and the default for output that a screen can take back. In a

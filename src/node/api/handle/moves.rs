@@ -11,7 +11,7 @@ use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeError};
 use crate::registry::TaskState;
 use crate::rules::ids::NodeId;
-use crate::rules::io::CallError;
+use crate::rules::interface::CallError;
 use crate::rules::message::Refusal;
 use crate::rules::record::NodeState;
 use crate::task::yielding::yielding;

@@ -123,6 +123,7 @@ fn send(
 ) -> BoxFuture<'static, Result<(), SignalError>> {
     Box::pin(async move {
         let signal = &signal?;
+        node.local().ensure_open()?;
         let (backend, local) = (node.backend(), node.local());
         let task = match target {
             Target::Run => task.map_err(HandleError::from)?,

@@ -23,7 +23,7 @@ const HOPS: usize = 3;
 /// type.
 ///
 /// Each call applies to the current run with this name. The handle keeps none of the task's data.
-/// Each successful command is recorded in the [history](Node::history). You can cancel any method
+/// Each successful command is recorded in the cluster's history. You can cancel any method
 /// by dropping its future, but a command may still take effect.
 #[derive(Clone, Debug)]
 pub struct AnyTask {
@@ -187,7 +187,7 @@ impl AnyTask {
     ///
     /// If this node finds no such task, the sentence is about the registered name, lock or group
     /// with this name: which node holds it, since when, and which nodes wait. See
-    /// [`Node::list_names`].
+    /// `handover names`.
     ///
     /// # Errors
     /// The same as for [`AnyTask::info`].

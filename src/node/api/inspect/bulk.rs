@@ -31,8 +31,6 @@ impl Node {
     /// query's order, offset and limit are ignored. Tasks that are created, or that fail, after the
     /// call has begun are left out. A retry also reaches [actors](crate::tasks::AnyTask::retry) with dead letters.
     ///
-    /// For a dry run, use [`Node::bulk_preview`]. To show progress, use [`Node::bulk_batch`].
-    ///
     /// # Errors
     /// The store or the queue did not answer, or the node is closed or has not joined its cluster
     /// within `call_timeout`. A retry, a dismissal or a cancel fails with
@@ -44,7 +42,7 @@ impl Node {
     /// use handover::inspect::{BulkCommand, TaskQuery};
     ///
     /// let mut tonight = TaskQuery::default();
-    /// tonight.kind = Some(handover::Kind::new("import")?);
+    /// tonight.kind = Some(handover::tasks::Kind::new("import")?);
     /// tonight.since_unix_ms = Some(midnight_unix_ms);
     /// println!("{} retried", node.bulk(BulkCommand::Retry, &tonight).await?.changed);
     /// # Ok(()) }
@@ -66,6 +64,7 @@ impl Node {
     ///
     /// # Errors
     /// The store or the queue did not answer, or the node is closed.
+    #[doc(hidden)]
     pub async fn bulk_preview(
         &self,
         command: BulkCommand,
@@ -112,6 +111,7 @@ impl Node {
     /// # Errors
     /// The same as for [`Node::bulk`]. Repeat the call with the same cursor, on any node. After a
     /// switch to a store, begin again with [`Node::bulk_preview`].
+    #[doc(hidden)]
     pub async fn bulk_batch(
         &self,
         command: BulkCommand,
@@ -178,6 +178,7 @@ impl Node {
         query: &TaskQuery,
         cursor: &BulkCursor,
     ) -> Result<Selection, RunError> {
+        self.local().ensure_open()?;
         let until_unix_ms = Some(query.until_unix_ms.unwrap_or(u64::MAX).min(cursor.until_ms));
         let query =
             TaskQuery { until_unix_ms, sort: Sort::Name, descending: false, ..query.clone() };
@@ -197,7 +198,7 @@ impl Node {
 
     /// A node that is joining or resuming knows only some tasks, and would report success without the others.
     async fn until_joined(&self) -> Result<(), RunError> {
-        let mut views = self.local().board.views();
+        let mut views = self.local().shared_state.views();
         let joined = views.wait_for(|view| view.state != NodeState::Joining || view.closed);
         timeout(self.local().call_timeout, joined)
             .await

@@ -65,7 +65,7 @@ impl Node {
 
     /// Like [`AnyTask::advise_on_retry`], but may repeat a recent answer.
     async fn check_advice(&self, info: &mut TaskInfo) {
-        let recent = &self.local().board.retry_advice;
+        let recent = &self.local().shared_state.retry_advice;
         let asked = info.why.clone();
         let known = {
             let mut recent = recent.lock();

@@ -11,7 +11,6 @@ use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 use crate::inspect::{Happening, History, HistoryQuery};
 use crate::node::{Node, NodeClosed};
 
-/// # Operators: history
 impl Node {
     /// Returns the conflicts, moves, crashes, drains, failures and commands of the whole cluster,
     /// from this node's memory.
@@ -25,6 +24,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the node was closed.
+    #[doc(hidden)]
     pub async fn history(&self, query: &HistoryQuery) -> Result<History, NodeClosed> {
         let query = query.clone();
         let mut history = self.local().read(move |control| control.history(&query)).await?;
@@ -39,8 +39,9 @@ impl Node {
 
     /// Returns a stream of the history entries that reach this node after the call. The stream has
     /// a bounded buffer, and ends when the node closes.
+    #[doc(hidden)]
     pub fn happenings(&self) -> Happenings {
-        Happenings(BroadcastStream::new(self.local().board.happenings()))
+        Happenings(BroadcastStream::new(self.local().shared_state.happenings()))
     }
 }
 

@@ -20,7 +20,7 @@ impl Node {
         let (node, peers) = (self.local(), self.peers());
         let of_peers: BTreeSet<&Kind> = peers.iter().flat_map(|peer| &peer.kinds).collect();
         let is_registered = |kind: &Kind| of_peers.contains(kind) || node.kinds.get(kind).is_some();
-        node.board.kinds.bound(counts, is_registered)
+        node.shared_state.kinds.bound(counts, is_registered)
     }
 
     /// Adds up the nodes' counts and those of the tasks that no node has.
@@ -41,7 +41,8 @@ impl Node {
             runnable
         });
         let runnable = asking.await?;
-        let (controls, now_ms) = (self.local().board.controls.get(), self.local().clock.wall_ms());
+        let (controls, now_ms) =
+            (self.local().shared_state.controls.get(), self.local().clock.wall_ms());
         let mut kinds = BTreeMap::<Kind, KindCounts>::new();
         for OwnCount { kind, state, rest, tasks } in own {
             kinds.entry(kind).or_default().count(state, rest, tasks as usize);
@@ -71,6 +72,7 @@ impl Node {
     ///
     /// # Errors
     /// The store did not answer, or the node is closed.
+    #[doc(hidden)]
     pub async fn trends(&self, window: Window) -> Result<Trends, RunError> {
         let (periods, minutes) = match window {
             Window::Hour => (60, 1),

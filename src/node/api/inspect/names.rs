@@ -12,10 +12,11 @@ impl Node {
     /// The answer comes from this node's memory. Cancel-safe.
     ///
     /// Unless [`NameQuery::name`] is set, each page scans all names, on a blocking thread if they
-    /// are many. To find a name in your service's own code, use [`Names::lookup`](crate::Names::lookup).
+    /// are many. To find a name in your service's own code, use [`Names::lookup`](crate::names::Names::lookup).
     ///
     /// # Errors
     /// Fails if the node was closed, or its runtime has shut down.
+    #[doc(hidden)]
     pub async fn list_names(&self, query: &NameQuery) -> Result<NamePage, NodeClosed> {
         let query = query.clone();
         let reading = self.local().read(move |control| (control.name_sources(&query), query));

@@ -10,7 +10,7 @@ use super::stopping::unknown;
 use super::unlinked::UnlinkedNodes;
 use crate::inspect::summary::{self, Resting, grouped};
 use crate::inspect::{HistoryQuery, NodeInfo, Overview, Rest, ThrottleInfo, Trouble, Unanswered};
-use crate::node::shared::control_loop::Roll;
+use crate::node::shared::control_loop::NodeRoster;
 use crate::node::shared::inquiry::{ANSWER_TIMEOUT, Asked};
 use crate::node::shared::records::task_state;
 use crate::node::wire::question::{OwnCount, Question, Reply, keyed};
@@ -54,7 +54,7 @@ impl Node {
     /// Fails if the node was closed.
     pub async fn overview(&self) -> Result<Overview, NodeClosed> {
         self.backend().fetch_quiet_runs(None).await;
-        let Roll { nodes, deploy, full, missed, twice } =
+        let NodeRoster { nodes, deploy, full, missed, twice } =
             self.local().read(|control| control.roll()).await?;
         let questions: Vec<_> = nodes.iter().map(|(to, _)| (to.clone(), Question::Brief)).collect();
         let counting = timeout(ANSWER_TIMEOUT, self.backend().count());

@@ -35,6 +35,7 @@ impl Node {
     ///
     /// # Errors
     /// The node is closed.
+    #[doc(hidden)]
     pub async fn schedules(&self) -> Result<Vec<ScheduleInfo>, RunError> {
         let Some(source) = self.schedule_source() else { return Ok(Vec::new()) };
         source.describe(self, self.local().clock.wall_ms()).await
@@ -45,6 +46,7 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`Node::enqueue`]. If you drop the future, the run may still start.
+    #[doc(hidden)]
     pub async fn run_schedule(&self, name: &str) -> Result<Option<Name>, RunError> {
         let Some(source) = self.schedule_source() else { return Ok(None) };
         let run = source.run(self, name, self.local().clock.wall_ms()).await?;
@@ -59,7 +61,7 @@ impl Node {
     /// For `handover-schedule` only.
     #[doc(hidden)]
     pub fn set_schedule_source(&self, source: Arc<dyn ScheduleSource>) {
-        *self.local().board.schedules.lock() = Some(Box::new(source));
+        *self.local().shared_state.schedules.lock() = Some(Box::new(source));
     }
 
     /// For `handover-schedule` only: the value that was passed to `NodeBuilder::task`.
@@ -75,7 +77,7 @@ impl Node {
     }
 
     fn schedule_source(&self) -> Option<Arc<dyn ScheduleSource>> {
-        let source = self.local().board.schedules.lock();
+        let source = self.local().shared_state.schedules.lock();
         source.as_ref()?.downcast_ref().cloned()
     }
 }

@@ -300,7 +300,7 @@ impl Node {
     /// The future entries of the tasks that have yet to obey their last command. A resume must not
     /// miss a task that pauses after its step, nor a pause one that is about to continue.
     async fn commanded(&self, next: BulkCommand) -> Result<BTreeMap<Name, Entry>, NodeClosed> {
-        let registry = self.local().board.registry.clone();
+        let registry = self.local().shared_state.registry.clone();
         self.local()
             .read(move |control| {
                 let mut commanded = BTreeMap::new();

@@ -16,11 +16,12 @@ impl Node {
     ///
     /// The verdict is `Wait` if another node sends heartbeats but does not answer within one
     /// second. If two live processes share the id, the check applies to the older
-    /// process. The dry run calls a custom [`Strategy::own`](crate::Strategy::own) for each task.
+    /// process. The dry run calls a custom [`Strategy::own`](crate::placement::Strategy::own) for each task.
     /// The method is cancel-safe; at worst, other nodes wait for one minute.
     ///
     /// # Errors
     /// Fails if no live node has this id, or if this node was closed.
+    #[doc(hidden)]
     pub async fn can_stop(&self, node: impl AsRef<str>) -> Result<StopCheck, NodeError> {
         let (session, all) = self.session_of(node.as_ref()).await?;
         let first = self.check_stop(&session).await?;
@@ -62,6 +63,7 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`Node::can_stop`].
+    #[doc(hidden)]
     pub async fn rehearse_stop(&self, node: impl AsRef<str>) -> Result<StopCheck, NodeError> {
         let (session, _) = self.session_of(node.as_ref()).await?;
         Ok(self.check_stop(&session).await?)
@@ -73,6 +75,7 @@ impl Node {
     ///
     /// # Errors
     /// See [`NodeError`].
+    #[doc(hidden)]
     pub async fn order(&self, node: impl AsRef<str>, order: NodeOrder) -> Result<(), NodeError> {
         let is_only_missing_node = order == NodeOrder::StopWaiting
             && matches!(
@@ -117,7 +120,7 @@ impl Node {
     /// Returns the progress of this node's drain, or `None` if no drain has begun. The value is
     /// read from memory, and is at most 50 ms old.
     pub fn drain_progress(&self) -> Option<DrainProgress> {
-        self.local().board.drain_progress()
+        self.local().shared_state.drain_progress()
     }
 
     /// The oldest live session of a node, and all live sessions.

@@ -11,7 +11,7 @@ impl Names {
     /// holder, metadata or token changes.
     ///
     /// ```no_run
-    /// # async fn example(names: handover::Names) {
+    /// # async fn example(names: handover::names::Names) {
     /// use futures_util::StreamExt;
     ///
     /// let mut online = std::collections::HashMap::new();

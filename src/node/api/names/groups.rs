@@ -16,9 +16,9 @@ use serde::Serialize;
 use super::processes::Process;
 use super::{Names, RegisterNameError, Registration};
 use crate::codec;
-use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
-use crate::post::timings::PUBLISH_SILENCE_TIMEOUT;
-use crate::post::{Body, Loss, MAX_BODY, Message};
+use crate::messaging::timings::PUBLISH_SILENCE_TIMEOUT;
+use crate::messaging::{Body, Loss, MAX_BODY, Message};
+use crate::node::shared::send::{MAIL_TIMEOUT, MailError, Way};
 use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::{Consent, MEMBER_SEPARATOR};
@@ -116,15 +116,15 @@ impl Names {
 
     /// Sends a message to members on one other node, and returns to how many.
     async fn publish_on(&self, members: (&SessionId, Vec<&Name>), body: &Bytes) -> usize {
-        let (node, office) = (members.0, self.office());
-        let (sent, others) = office.broadcast_large(members, body, MAIL_TIMEOUT).await;
+        let (node, router) = (members.0, self.router());
+        let (sent, others) = router.broadcast_large(members, body, MAIL_TIMEOUT).await;
         let cast = async |name| {
-            let way = Way { office, to: node, name, now: &|| None };
+            let way = Way { router, to: node, name, now: &|| None };
             let cast = pin!(way.cast(Body::Encoded(body.clone())));
-            match office.unless_silent(node, PUBLISH_SILENCE_TIMEOUT, cast).await {
+            match router.unless_silent(node, PUBLISH_SILENCE_TIMEOUT, cast).await {
                 Some(result) => usize::from(result.is_ok()),
                 // This uses the larger window, so that a node that only pauses misses nothing.
-                None => office.try_broadcast(node, &[name], body),
+                None => router.try_broadcast(node, &[name], body),
             }
         };
         sent + join_all(others.into_iter().map(cast)).await.into_iter().sum::<usize>()
@@ -137,14 +137,14 @@ impl Names {
     /// raises `handover_mail_dropped_total`. For a receiver that must learn what it has missed,
     /// use [`Cx::emit`](crate::Cx::emit).
     pub fn try_publish<M: Serialize + ?Sized>(&self, group: &str, message: &M) -> usize {
-        let (members, office) = (self.members(group), self.office());
+        let (members, router) = (self.members(group), self.router());
         match codec::encode(message, MAX_BODY) {
             Ok(body) => {
-                let send = |(node, names): (_, Vec<_>)| office.try_broadcast(node, &names, &body);
+                let send = |(node, names): (_, Vec<_>)| router.try_broadcast(node, &names, &body);
                 by_node(&members).into_iter().map(send).sum()
             }
             Err(error) => {
-                office.context().losses.report(Loss::Refused, group, members.len(), error);
+                router.context().losses.report(Loss::Refused, group, members.len(), error);
                 0
             }
         }

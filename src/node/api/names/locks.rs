@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use super::{Held, Names, RegisterNameError, Registration, free, only};
 use crate::node::shared::error::NodeClosed;
-use crate::node::shared::names::Wish;
+use crate::node::shared::names::NameRequest;
 use crate::registry::Directory;
 use crate::rules::ids::Name;
 use crate::task::yielding::yielding;
@@ -51,12 +51,17 @@ impl Names {
     /// The name is invalid or belongs to a group; this node has reached `max_registrations`; or
     /// this node is closed.
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<Registration, RegisterNameError> {
-        self.node.local().board.takes_locks.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.node
+            .local()
+            .shared_state
+            .takes_locks
+            .store(true, std::sync::atomic::Ordering::Relaxed);
         let name = free(name.as_ref())?;
         loop {
             let lock = self.acquire(name.clone()).await?;
             // The peers' reservations expire. If a fault hid the record from them, they would grant the lock again.
-            let witnessed = self.node.local().request(|reply| self.wish(Wish::Witness { reply }));
+            let witnessed =
+                self.node.local().request(|reply| self.wish(NameRequest::Witness { reply }));
             let witnessed = pin!(witnessed);
             tokio::select! {
                 biased;
@@ -73,7 +78,7 @@ impl Names {
         }
         // Declared first, so that the reply's channel is closed before the control loop looks at it.
         let waiting = Waiting(self.directory());
-        let lock = |reply| self.wish(Wish::Lock { name, reply });
+        let lock = |reply| self.wish(NameRequest::Lock { name, reply });
         let answer = yielding(pin!(self.node.local().request(lock))).await?;
         std::mem::forget(waiting);
         let (mut held, mut refused) = (Vec::new(), Vec::new());
@@ -115,7 +120,8 @@ impl Names {
                 }
             }
             confirmed_at = local.clock.boot();
-            let confirm = |reply| self.wish(Wish::Confirm { name: lock.name().clone(), reply });
+            let confirm =
+                |reply| self.wish(NameRequest::Confirm { name: lock.name().clone(), reply });
             tokio::select! {
                 biased;
                 _ = &mut lost => return Err(LockError::Lost),

@@ -17,11 +17,11 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::codec;
+use crate::messaging::Router;
 use crate::node::Node;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::NodeClosed;
-use crate::node::shared::names::{Granted, NotGranted, Wish};
-use crate::post::Office;
+use crate::node::shared::names::{Granted, NameRequest, NotGranted};
 use crate::registry::{Directory, Registered};
 use crate::rules::ids::{InvalidName, Name, NodeId, SessionId};
 use crate::rules::lease::Fence;
@@ -63,16 +63,16 @@ pub struct Names {
     node: Node,
     scope: Scope,
     directory: Arc<Directory>,
-    office: Arc<Office>,
+    router: Arc<Router>,
     replaces: bool,
 }
 
 impl Names {
     /// Those of all nodes.
     pub(crate) fn common(node: &Node) -> Self {
-        let (node, board) = (node.clone(), &node.local().board);
-        let (directory, office) = (board.names.clone(), board.office.clone());
-        Self { node, scope: Scope::All, directory, office, replaces: false }
+        let (node, shared_state) = (node.clone(), &node.local().shared_state);
+        let (directory, router) = (shared_state.names.clone(), shared_state.router.clone());
+        Self { node, scope: Scope::All, directory, router, replaces: false }
     }
 
     /// Joins a scope, which is a separate registry shared only by the nodes that join it.
@@ -85,9 +85,9 @@ impl Names {
     /// The scope's name is invalid, or the node is closed.
     pub async fn scope(&self, name: impl AsRef<str>) -> Result<Self, RegisterNameError> {
         let scope = Scope::Joined(Name::new(name)?);
-        let join = |reply| Command::Names(scope.clone(), Wish::Join { reply });
-        let (directory, office) = self.node.local().request(join).await?;
-        Ok(Self { node: self.node.clone(), scope, directory, office, replaces: self.replaces })
+        let join = |reply| Command::Names(scope.clone(), NameRequest::Join { reply });
+        let (directory, router) = self.node.local().request(join).await?;
+        Ok(Self { node: self.node.clone(), scope, directory, router, replaces: self.replaces })
     }
 
     /// Returns a handle whose registrations and processes take a name from its present holder, on
@@ -102,7 +102,7 @@ impl Names {
     /// locks share one namespace, so a registration also takes a lock of the same name.
     ///
     /// ```no_run
-    /// # async fn example(names: handover::Names) -> handover::Result<()> {
+    /// # async fn example(names: handover::names::Names) -> handover::Result<()> {
     /// let connection = names.replacing().register("user/ann", &()).await?;
     /// connection.lost().await; // Ann has connected again, to this node or another
     /// # Ok(())
@@ -122,7 +122,7 @@ impl Names {
     /// The node is closed.
     pub async fn quit(self) -> Result<(), NodeClosed> {
         let of = self.directory.clone();
-        self.node.local().request(|reply| self.wish(Wish::Quit { of, reply })).await
+        self.node.local().request(|reply| self.wish(NameRequest::Quit { of, reply })).await
     }
 
     /// Returns the sorted ids of the nodes in this registry, including this node. A node that has
@@ -131,15 +131,15 @@ impl Names {
     /// # Errors
     /// The node is closed.
     pub async fn nodes(&self) -> Result<Vec<NodeId>, NodeClosed> {
-        self.node.local().request(|reply| self.wish(Wish::Nodes { reply })).await
+        self.node.local().request(|reply| self.wish(NameRequest::Nodes { reply })).await
     }
 
-    fn wish(&self, wish: Wish) -> Command {
+    fn wish(&self, wish: NameRequest) -> Command {
         Command::Names(self.scope.clone(), wish)
     }
 
-    pub(crate) const fn office(&self) -> &Arc<Office> {
-        &self.office
+    pub(crate) const fn router(&self) -> &Arc<Router> {
+        &self.router
     }
 
     pub(crate) const fn directory(&self) -> &Arc<Directory> {
@@ -148,7 +148,7 @@ impl Names {
 
     /// Numbers those that join groups here.
     pub(super) fn next_member(&self) -> u64 {
-        self.node.local().board.members.fetch_add(1, Ordering::Relaxed)
+        self.node.local().shared_state.members.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn me(&self) -> &SessionId {
@@ -195,7 +195,10 @@ impl Names {
         if !self.replaces || consent == Consent::Local {
             return Ok(());
         }
-        self.node.local().request(|reply| self.wish(Wish::Reach { peers: None, reply })).await
+        self.node
+            .local()
+            .request(|reply| self.wish(NameRequest::Reach { peers: None, reply }))
+            .await
     }
 
     /// Whatever the name says.
@@ -256,8 +259,8 @@ impl Names {
         while wanted.peek().is_some() {
             let names: Vec<(Name, Meta)> = wanted.by_ref().take(AT_ONCE).collect();
             let register = |reply| match replaces {
-                true => self.wish(Wish::Replace { names, reply }),
-                false => self.wish(Wish::Register { names, consent, reply }),
+                true => self.wish(NameRequest::Replace { names, reply }),
+                false => self.wish(NameRequest::Register { names, consent, reply }),
             };
             self.accept(self.node.local().request(register).await?, &mut held, &mut refusals)?;
         }
@@ -304,7 +307,7 @@ impl Names {
     /// The same as for [`Node::wait_ready`](crate::Node::wait_ready).
     pub async fn ready(&self) -> Result<(), NodeClosed> {
         self.node.wait_ready().await?;
-        self.node.local().request(|reply| self.wish(Wish::Know { reply })).await
+        self.node.local().request(|reply| self.wish(NameRequest::Know { reply })).await
     }
 
     /// Returns a name's holder and metadata, without allocating. Returns `None` if the name is free
@@ -348,7 +351,9 @@ impl Names {
     /// The node is closed.
     pub async fn visible_to(&self, peers: usize) -> Result<(), NodeClosed> {
         yielding(pin!(
-            self.node.local().request(|reply| self.wish(Wish::Reach { peers: Some(peers), reply }))
+            self.node
+                .local()
+                .request(|reply| self.wish(NameRequest::Reach { peers: Some(peers), reply }))
         ))
         .await
     }
@@ -396,7 +401,10 @@ impl Names {
                 true
             })
         };
-        self.node.local().send(self.wish(Wish::Resolve { by: Resolver(Arc::new(keeps)) })).await
+        self.node
+            .local()
+            .send(self.wish(NameRequest::Resolve { by: Resolver(Arc::new(keeps)) }))
+            .await
     }
 }
 
@@ -424,7 +432,7 @@ fn encode<M: Serialize>(meta: &M) -> Result<Meta, RegisterNameError> {
 }
 
 /// A reference to a name that this node holds. The name stays registered while its [`Registration`]
-/// exists or its [`Process`](crate::Process) runs. A `Held` is cheap to clone, and does not keep
+/// exists or its [`Process`](crate::names::Process) runs. A `Held` is cheap to clone, and does not keep
 /// the name registered.
 #[derive(Clone)]
 pub struct Held {
@@ -480,7 +488,7 @@ impl Held {
     pub async fn update<M: Serialize>(&self, meta: &M) -> Result<(), RegisterNameError> {
         let meta = encode(meta)?;
         let (name, born) = (self.name.clone(), self.born);
-        let update = |reply| self.names.wish(Wish::Update { name, born, meta, reply });
+        let update = |reply| self.names.wish(NameRequest::Update { name, born, meta, reply });
         Ok(self.names.node.local().request(update).await?)
     }
 

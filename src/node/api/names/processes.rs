@@ -11,8 +11,8 @@ use serde::Serialize;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Held, Names, RegisterNameError, Registration, free};
-use crate::node::shared::mail::{MAIL_TIMEOUT, MailError, Way};
-use crate::post::{Body, Letters, Mailbox, Message, Office};
+use crate::messaging::{Body, Mailbox, MailboxReceiver, Message, Router};
+use crate::node::shared::send::{MAIL_TIMEOUT, MailError, Way};
 use crate::registry::Registered;
 use crate::rules::ids::{Name, SessionId};
 use crate::rules::names::Consent;
@@ -62,13 +62,13 @@ impl Deref for Process {
 
 /// Takes the mailbox away when the process ends, however that is.
 struct Installed {
-    office: Arc<Office>,
+    router: Arc<Router>,
     mailbox: Mailbox,
 }
 
 impl Drop for Installed {
     fn drop(&mut self) {
-        self.office.remove(&self.mailbox);
+        self.router.remove(&self.mailbox);
     }
 }
 
@@ -139,17 +139,17 @@ impl Names {
         A: Future<Output = R> + Send + 'static,
     {
         // Before anybody can know of the name.
-        let (mailbox, inbox) = self.office().new_mailbox(&name);
+        let (mailbox, inbox) = self.router().new_mailbox(&name);
         // The mailbox of a process that has ended is about to be removed.
-        if !self.office().install(&mailbox, Mailbox::is_closed) && !self.replaces {
+        if !self.router().install(&mailbox, Mailbox::is_closed) && !self.replaces {
             let by = self.me().node.clone();
             return Err(RegisterNameError::Taken { name, by });
         }
-        let installed = Installed { office: Arc::clone(self.office()), mailbox };
+        let installed = Installed { router: Arc::clone(self.router()), mailbox };
         let registration = self.hold(name, meta, consent).await?;
         let held = Held::clone(&registration);
         // A replaced process of this node may have the name's mailbox, and this one may already be replaced too.
-        self.office().install(&installed.mailbox, |_| held.get().is_some());
+        self.router().install(&installed.mailbox, |_| held.get().is_some());
         let task = tokio::spawn(run(inbox, handler, (registration, installed)));
         let process = Process { held, task: AbortOnDropHandle::new(task) };
         self.await_replacement(consent).await?;
@@ -224,7 +224,7 @@ impl Names {
         to: &'a Registered,
         now: &'a (dyn Fn() -> Option<SessionId> + Sync),
     ) -> Way<'a> {
-        Way { office: self.office(), to: to.session(), name: to.name(), now }
+        Way { router: self.router(), to: to.session(), name: to.name(), now }
     }
 
     /// Who has a name by now.
@@ -238,7 +238,7 @@ impl Names {
 }
 
 async fn run<M: Message, R: Message, A: Future<Output = R>>(
-    mut inbox: Letters,
+    mut inbox: MailboxReceiver,
     mut handler: impl FnMut(M) -> A,
     (registration, _installed): (Registration, Installed),
 ) {

@@ -19,7 +19,7 @@ use crate::node::backend::starts::NewRun;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::FORWARDER;
 use crate::node::shared::error::{RunError, SignalError};
-use crate::node::shared::mail::MAIL_TIMEOUT;
+use crate::node::shared::send::MAIL_TIMEOUT;
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{InvalidName, Name};
@@ -71,7 +71,7 @@ pub(in crate::node::backend) async fn forward(
                 Err(error) => return Err(SignalError::Inbox(error)),
             }
         }
-        let answer = node.board.ask_task(&name, letter.clone(), MAIL_TIMEOUT).await;
+        let answer = node.shared_state.ask_task(&name, letter.clone(), MAIL_TIMEOUT).await;
         may_have_arrived |= answer.is_err();
         if let Ok(Some(is_stored)) = answer {
             return if is_stored { Ok(()) } else { Err(SignalError::Full) };

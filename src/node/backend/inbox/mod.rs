@@ -27,13 +27,13 @@ use super::Backend;
 use super::starts::NewRun;
 use super::task::TaskRef;
 use crate::inspect::TaskInfo;
+use crate::messaging::{Body, Message, Terms};
 use crate::node::shared::INBOX;
-use crate::node::shared::board::Board;
 use crate::node::shared::error::{OutputError, RunError, SignalError};
 use crate::node::shared::inbox_of;
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::mail::MAIL_TIMEOUT;
-use crate::post::{Body, Message, Terms};
+use crate::node::shared::send::MAIL_TIMEOUT;
+use crate::node::shared::shared_state::SharedState;
 use crate::registry::TaskState;
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
@@ -100,7 +100,7 @@ async fn post(
         }
         // The inbox of an ended run is about to finish, and its output has the answer.
         if !has_ended {
-            match node.board.ask_inbox(run, request(signal.clone()), MAIL_TIMEOUT).await {
+            match node.shared_state.ask_inbox(run, request(signal.clone()), MAIL_TIMEOUT).await {
                 Ok(Some(InboxReply { is_full: true, .. })) => return Err(SignalError::Full),
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => {}
@@ -117,7 +117,8 @@ async fn list(backend: &dyn Backend, run: Uuid, has_ended: bool) -> Result<Optio
     let (node, name) = (backend.node(), inbox_of(run).map_err(|error| error.to_string())?);
     let (inbox, mut backoff) = (TaskRef::named(node, name).of_kind(INBOX), RESEND_BACKOFF);
     loop {
-        let asked = node.board.ask_inbox(run, InboxRequest::List { has_ended }, MAIL_TIMEOUT).await;
+        let asked =
+            node.shared_state.ask_inbox(run, InboxRequest::List { has_ended }, MAIL_TIMEOUT).await;
         match (asked, inbox.state()) {
             (Ok(Some(reply)), _) => return Ok(Some(Listed::decode(&reply.ids))),
             (_, Some(TaskState::Finished)) => {
@@ -152,7 +153,7 @@ fn has_finished(node: &LocalNode, task: &Name, run: Uuid) -> bool {
     node.registry().get(task).is_some_and(|it| it.run.uuid == run && it.is_final())
 }
 
-impl Board {
+impl SharedState {
     /// Makes one attempt. Returns `None` if the run has no inbox.
     async fn ask_inbox(
         &self,
@@ -194,7 +195,7 @@ impl Board {
 }
 
 #[async_trait]
-impl Inboxes for Board {
+impl Inboxes for SharedState {
     fn has_signals_of(&self, task: &Name, run: Option<Uuid>) -> bool {
         let names = [forwarder_of(task).ok(), run.and_then(|run| inbox_of(run).ok())];
         names.iter().flatten().any(|name| self.registry.get(name).is_some_and(|it| it.is_active()))

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep_until};
 use super::forwarder::forwarder_of;
 use super::listed::Listed;
 use crate::error::Result;
+use crate::messaging::Request;
 use crate::node::backend::Inner;
 use crate::node::shared::INBOX;
-use crate::post::Request;
 use crate::registry::{Entry, TaskState};
 use crate::rules::ids::Name;
 use crate::rules::import::ImportStage;
@@ -101,10 +101,10 @@ impl Task for InboxTask {
         state: &mut InboxState,
     ) -> Result<Step<Vec<i64>>> {
         // The node ends with its last handle, so none is held while the step waits.
-        let board = Arc::clone(&Inner::of(cx)?.local.board);
-        let mut changes = board.registry.changes_of(task);
+        let shared_state = Arc::clone(&Inner::of(cx)?.local.shared_state);
+        let mut changes = shared_state.registry.changes_of(task);
         let second_name = aside::new_name(task, family::tag(cx.run()));
-        let mut second_changes = board.registry.changes_of(&second_name);
+        let mut second_changes = shared_state.registry.changes_of(&second_name);
         let mut audit = Instant::now() + AUDIT_INTERVAL;
         loop {
             state.answer();
@@ -113,11 +113,11 @@ impl Task for InboxTask {
             if import == Import::Complete {
                 return Ok(Step::Done(Listed::of(&state.inbox, &state.last_reads).encode()));
             }
-            let entry = board.registry.get(task).filter(|it| it.run.uuid == cx.run().uuid);
+            let entry = shared_state.registry.get(task).filter(|it| it.run.uuid == cx.run().uuid);
             let mut is_over = entry.as_ref().is_some_and(|it| it.is_final());
             // A retry must not read the signals that were forwarded to the next run.
             is_over |= entry.as_ref().is_none_or(|it| it.state.is_ended())
-                && board.registry.get(&second_name).is_some();
+                && shared_state.registry.get(&second_name).is_some();
             if Instant::now() >= audit {
                 is_over |= state.is_orphaned(cx, task).await?;
                 audit = Instant::now() + AUDIT_INTERVAL;
@@ -182,7 +182,7 @@ impl InboxState {
     /// Moves the signals to the run's row, if it has one (Rule 43).
     async fn import(&mut self, cx: &Cx, task: &Name) -> Result<Import> {
         let (node, run) = (Inner::of(cx)?, cx.run().uuid);
-        let Some(client) = node.importing().map(|it| &it.ledger.0.client) else {
+        let Some(client) = node.importing().map(|it| &it.store.0.client) else {
             return Ok(Import::NotDue);
         };
         let is_due = match client.import.stage() {
@@ -202,7 +202,7 @@ impl InboxState {
             return Ok(Import::NotDue);
         };
         // Only the forwarder knows which run each of its signals would start.
-        if node.local.board.has_signals_of(task, None) {
+        if node.local.shared_state.has_signals_of(task, None) {
             return Ok(Import::AfterForwarder);
         }
         let listed =

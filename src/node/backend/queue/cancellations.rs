@@ -14,7 +14,7 @@ use super::messages::{Action, QueueCall};
 use crate::node::backend::output::until_known;
 use crate::node::backend::task::TaskRef;
 use crate::node::shared::error::NodeClosed;
-use crate::node::shared::mail::MAIL_TIMEOUT;
+use crate::node::shared::send::MAIL_TIMEOUT;
 use crate::rules::ids::Name;
 use crate::rules::queue::Queue;
 use crate::store::Record;

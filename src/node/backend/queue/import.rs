@@ -37,7 +37,7 @@ impl QueueState {
     /// Returns `None` if the queue continues as usual.
     pub(super) async fn step_of_import(&mut self, cx: &Cx) -> crate::Result<Option<Step<()>>> {
         let (node, complete_at) = (Inner::of(cx)?, self.retries.complete_at());
-        let Some(store) = node.importing().map(|it| &it.ledger.0).filter(|it| is_due(it)) else {
+        let Some(store) = node.importing().map(|it| &it.store.0).filter(|it| is_due(it)) else {
             return Ok(None);
         };
         let before = self.queue.queued();
@@ -60,7 +60,7 @@ impl QueueState {
             }
             return Ok(Some(Step::Done(())));
         }
-        // The remaining kinds have another mode than `external`, or retried runs wait for their turns.
+        // The remaining kinds have another mode than `store`, or retried runs wait for their turns.
         store.client.import.leave_on_nodes(&cx.shared().spec.name);
         self.release_ended_sleepers(store).await?;
         Ok(None)

@@ -18,8 +18,8 @@ use crate::node::backend::Inspection;
 use crate::node::shared::error::RunError;
 use crate::node::shared::local::LocalNode;
 use crate::registry::TaskState;
+use crate::rules::forward_compat::grows;
 use crate::rules::ids::{Kind, Name, RunId};
-use crate::rules::later::grows;
 use crate::rules::queue::{Queue, QueuedTask};
 use crate::store::{Count, Filter, Listing, Order, State, Work};
 
@@ -210,7 +210,7 @@ pub(super) fn answer(queue: &Queue, node: &LocalNode, query: &Query) -> Page {
 }
 
 fn count(queue: &Queue, node: &LocalNode) -> Page {
-    let (controls, now_ms) = (node.board.controls.get(), node.clock.wall_ms());
+    let (controls, now_ms) = (node.shared_state.controls.get(), node.clock.wall_ms());
     let is_gated = |key| controls.pause_of_key(key).is_some() || controls.rates.contains_key(key);
     let mut counts = BTreeMap::<_, Tally>::new();
     for row in rows(queue, node) {

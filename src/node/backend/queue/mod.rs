@@ -24,16 +24,16 @@ use uuid::Uuid;
 use self::cancellations::Cancellations;
 use self::messages::{Action, Add, Follow, Found, QueueCall};
 pub(in crate::node) use self::task::QueueTask;
-use super::messages::Errand;
 use super::starts::NewRun;
 use super::task::{QUERY_TIMEOUT, TaskRef};
-use super::{Backend, Inspection, Operations, cluster};
+use super::{Backend, Inspection, Operations, nodes};
+use crate::messaging::{Body, Message};
+use crate::node::messaging::calls::SendKind;
 use crate::node::shared::QUEUE;
 use crate::node::shared::command::Command;
 use crate::node::shared::error::{HandleError, NodeClosed, OutputError, RunError};
 use crate::node::shared::local::LocalNode;
-use crate::node::shared::mail::{MAIL_TIMEOUT, MailError};
-use crate::post::{Body, Message};
+use crate::node::shared::send::{MAIL_TIMEOUT, MailError};
 use crate::registry::{Entry, TaskState};
 use crate::rules::claim::{RunCommand, Spec};
 use crate::rules::ids::{Kind, Name, RunId};
@@ -57,7 +57,7 @@ impl Operations for QueueBackend {
     async fn start(&self, spec: Spec, again: bool) -> Result<TaskRef, RunError> {
         match self.join_queued(&spec, again).await? {
             Some(queued) => Ok(queued),
-            None => cluster::start(self.node(), spec, again).await,
+            None => nodes::start(self.node(), spec, again).await,
         }
     }
 
@@ -87,7 +87,7 @@ impl Operations for QueueBackend {
         {
             return Ok(child);
         }
-        match cluster::start(self.node(), spec.clone(), false).await {
+        match nodes::start(self.node(), spec.clone(), false).await {
             Err(RunError::Full) => self.offer_child(cx, spec, true).await?.ok_or(RunError::Full),
             started => started,
         }
@@ -119,13 +119,13 @@ impl Operations for QueueBackend {
 
     async fn command(&self, task: &TaskRef, command: RunCommand) -> Result<(), HandleError> {
         if let Some(follow_up) = self.waiting_follow_up(task).await? {
-            match cluster::commands::command_inactive(self, task, follow_up, command).await {
+            match nodes::commands::command_inactive(self, task, follow_up, command).await {
                 Err(HandleError::Unknown) => {}
                 result => return result,
             }
         }
         let before = task.active();
-        cluster::commands::command(self, task, command).await?;
+        nodes::commands::command(self, task, command).await?;
         match before.or_else(|| task.active()).filter(|_| command == RunCommand::Cancel) {
             Some(entry) if !self.is_stopped() && entry.name != self.queue.name => {
                 // The run's last step may still finish it, so its end does not show the cancellation.
@@ -196,7 +196,7 @@ impl QueueBackend {
 
     /// Sends a message to the queue task once.
     async fn call<R: Message>(&self, time_limit: Duration, ask: QueueCall) -> Result<R, MailError> {
-        self.as_dyn().send(&self.queue, Errand::Call, time_limit, Body::new(ask)).await
+        self.as_dyn().send(&self.queue, SendKind::Call, time_limit, Body::new(ask)).await
     }
 
     /// Asks the queue, wherever it is, and starts it for the first task.
@@ -223,7 +223,7 @@ impl QueueBackend {
                 sleep(RESEND_DELAY).await;
             }
         };
-        if node.board.view().closed {
+        if node.shared_state.view().closed {
             return Err(NodeClosed.into());
         }
         let asking = pin!(timeout(node.call_timeout, asking));

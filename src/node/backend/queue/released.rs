@@ -248,10 +248,13 @@ fn calls() -> [(Action, Ask); 11] {
 #[test]
 fn each_action_travels_in_the_fields_that_releases_read() {
     for (action, ask) in calls() {
-        let bytes = crate::encode(&ask).unwrap();
+        let bytes = crate::tasks::encode(&ask).unwrap();
         let call = QueueCall::new(&name("t"), Some(run()), action);
-        assert_eq!(crate::encode(&call).unwrap(), bytes);
-        assert_eq!(crate::encode(&crate::decode::<QueueCall>(&bytes).unwrap()).unwrap(), bytes);
+        assert_eq!(crate::tasks::encode(&call).unwrap(), bytes);
+        assert_eq!(
+            crate::tasks::encode(&crate::tasks::decode::<QueueCall>(&bytes).unwrap()).unwrap(),
+            bytes
+        );
     }
 }
 

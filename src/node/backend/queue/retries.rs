@@ -15,10 +15,10 @@ use uuid::Uuid;
 use super::is_stopped;
 use super::messages::{Action, Found, QueueCall};
 use super::task::QueueState;
+use crate::messaging::{Body, Request, Terms};
 use crate::node::shared::QUEUE;
-use crate::node::shared::board::Board;
 use crate::node::shared::local::LocalNode;
-use crate::post::{Body, Request, Terms};
+use crate::node::shared::shared_state::SharedState;
 use crate::registry::TaskState;
 use crate::rules::backoff::Backoff;
 use crate::rules::claim::Spec;
@@ -34,7 +34,7 @@ const RESEND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), MAX_RESE
 const AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[async_trait]
-impl RetryQueue for Board {
+impl RetryQueue for SharedState {
     async fn turn(&self, of: &Spec, undoes: bool) {
         let (Ok(queue), Some(limit)) = (Name::new(QUEUE), of.limit()) else { return };
         let undo = undoes.then(|| of.priority());
@@ -80,7 +80,7 @@ impl RetryQueue for Board {
 
 /// The condition that the runs of one line wait for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Line {
+struct PendingRetries {
     key: Name,
     max: u32,
     undoes: bool,
@@ -92,8 +92,8 @@ type Place = (Reverse<i32>, u64);
 /// The requests of the runs that wait.
 #[derive(Default)]
 pub(super) struct Retries {
-    requests: BTreeMap<Name, (Line, Place, Request<QueueCall>)>,
-    lines: BTreeMap<Line, BTreeMap<Place, Name>>,
+    requests: BTreeMap<Name, (PendingRetries, Place, Request<QueueCall>)>,
+    lines: BTreeMap<PendingRetries, BTreeMap<Place, Name>>,
     arrivals: u64,
     /// By this time the runs that waited on the queue's last node have asked again.
     complete_at: Option<Instant>,
@@ -117,7 +117,7 @@ impl Retries {
         undo: Option<i32>,
     ) {
         let (name, line) =
-            (request.message.name.clone(), Line { key, max, undoes: undo.is_some() });
+            (request.message.name.clone(), PendingRetries { key, max, undoes: undo.is_some() });
         self.arrivals += 1;
         let arrival = self.remove(&name).map_or(self.arrivals, |((_, arrival), _)| arrival);
         let place = (Reverse(undo.unwrap_or(i32::MAX)), arrival);
@@ -139,7 +139,7 @@ impl Retries {
         Some((place, request))
     }
 
-    fn first_of(&self, line: &Line) -> Option<(Place, (Line, Name))> {
+    fn first_of(&self, line: &PendingRetries) -> Option<(Place, (PendingRetries, Name))> {
         let (place, name) = self.lines.get(line)?.first_key_value()?;
         Some((*place, (line.clone(), name.clone())))
     }
@@ -150,7 +150,7 @@ impl QueueState {
     /// the next one.
     pub(super) fn readmit_retries(&mut self, node: &LocalNode, lowest: i32) -> Duration {
         let (controls, now, mut next) =
-            (node.board.controls.get(), node.clock.boot(), Duration::MAX);
+            (node.shared_state.controls.get(), node.clock.boot(), Duration::MAX);
         let mut firsts: BTreeMap<_, _> =
             self.retries.lines.keys().filter_map(|line| self.retries.first_of(line)).collect();
         while let Some(((Reverse(priority), _), (line, name))) = firsts.pop_first()
@@ -180,7 +180,7 @@ impl QueueState {
 
     /// The task that starts next, if its priority is above this one.
     pub(super) fn next_above(&self, node: &LocalNode, priority: i32) -> Option<Found> {
-        let paused = node.board.controls.get().paused_kinds.keys().cloned().collect();
+        let paused = node.shared_state.controls.get().paused_kinds.keys().cloned().collect();
         let next = self.queue.next(&paused).filter(|next| next.priority > priority)?;
         Some(Found::ready(next.spec.run.uuid, next.spec.kind.clone()))
     }

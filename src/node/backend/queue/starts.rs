@@ -17,7 +17,7 @@ impl QueueBackend {
         again: bool,
     ) -> Result<Option<TaskRef>, RunError> {
         let (node, name) = (self.node(), &asked.name);
-        let (state, known) = (node.board.view().state, node.registry().get(name));
+        let (state, known) = (node.shared_state.view().state, node.registry().get(name));
         // A child has one run, which its parent joins at each repetition. `again` does not trust
         // this node's record of a live run.
         let has_run = !again

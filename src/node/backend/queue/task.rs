@@ -92,7 +92,7 @@ impl Task for QueueTask {
     async fn step(&self, cx: &mut Cx, (): &(), state: &mut QueueState) -> Result<Step<()>> {
         state.answer_saved(&Inner::of(cx)?.local).await;
         // A run that the registry lacks would count as ended, and free its place under a limit.
-        let mut views = Inner::of(cx)?.local.board.views();
+        let mut views = Inner::of(cx)?.local.shared_state.views();
         tokio::select! {
             biased;
             _ = views.wait_for(|view| !view.resuming) => {}
@@ -205,7 +205,7 @@ impl QueueState {
     /// Starts tasks in the order of their turns, and plans the next pass. Returns whether the
     /// stored state has changed.
     async fn start_due(&mut self, cx: &Cx, node: &LocalNode) -> Result<bool, NodeClosed> {
-        let (controls, now) = (|| node.board.controls.get(), || node.clock.boot());
+        let (controls, now) = (|| node.shared_state.controls.get(), || node.clock.boot());
         let now_ms = node.clock.wall_ms();
         let mut pass = Pass::begin(&mut self.queue, now_ms);
         self.gates.reopen(&mut self.queue, &controls(), now());
@@ -259,7 +259,7 @@ impl QueueState {
                     pass.started(&mut self.queue, &name, run.uuid);
                     key.iter().for_each(|key| self.gates.started(key, &controls(), now()));
                     let waited = Duration::from_millis(now_ms.saturating_sub(due_ms));
-                    node.board.samples.started(&kind, now_ms, waited);
+                    node.shared_state.samples.started(&kind, now_ms, waited);
                 }
                 Err(RunError::Full) => pass.found_full(kind),
                 Err(_) => pass.refuse(kind),

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use self::plan::{RetryPlan, RetryRequest};
 use super::task::TaskRef;
-use super::{Backend, cluster};
+use super::{Backend, nodes};
 use crate::inspect::scope::children_prefix;
 use crate::node::shared::command::Continuation;
 use crate::node::shared::error::HandleError;
@@ -223,7 +223,7 @@ impl<'a> Retries<'a> {
         let needs_search = rows.is_none() || !node.kinds.are_all_external(node.mode);
         let mut names = BTreeSet::from_iter(rows.into_iter().flatten());
         if needs_search {
-            let all = self.failed_children.get_or_init(|| cluster::retry::failed_children(node));
+            let all = self.failed_children.get_or_init(|| nodes::retry::failed_children(node));
             let under = all.range(prefix.to_owned()..).take_while(|name| name.starts_with(prefix));
             names.extend(under.filter_map(|name| Name::new(name).ok()));
         }
@@ -294,7 +294,7 @@ pub(super) async fn continue_in_gossip(
         FailureRecord::Gossip(entry) if rewound.is_none() || !entry.in_store => {
             let how = if rewound.is_some() { Continuation::Rewind } else { Continuation::Retry };
             let last = rewound.or(failure.header.zip(failure.state));
-            cluster::retry::continue_run(task, &entry, last, how).await
+            nodes::retry::continue_run(task, &entry, last, how).await
         }
         _ => {
             let why = "a retry from a step needs the run's record in the store, which does not show the \

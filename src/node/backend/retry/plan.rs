@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::inspect::why::child_in;
+use crate::messaging::attachment::{Attachment, own_state};
 use crate::node::shared::error::HandleError;
-use crate::post::attachment::{Attachment, own_state};
 use crate::rules::aside;
 use crate::rules::branch::Header;
 use crate::rules::family;

@@ -18,7 +18,7 @@ use crate::node::wire::Wire;
 use crate::node::wire::delta::CheckpointDelta;
 use crate::rules::branch::{Header, Position};
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::machine::OwnTask;
 use crate::rules::message::Message;
 use crate::rules::time::Time;

@@ -27,7 +27,7 @@ use crate::rules::claim::{Claim, Phase, Spec};
 use crate::rules::controls::Target;
 use crate::rules::family;
 use crate::rules::ids::Name;
-use crate::rules::io::Event;
+use crate::rules::interface::Event;
 use crate::rules::machine::{ForecastDetail, OwnTask};
 use crate::rules::mode::Mode;
 use crate::rules::timeline::FlowRecord;
@@ -85,7 +85,12 @@ impl Control {
                 Reply::Ends(self.machine.own_tasks().filter_map(end).take(MAX_TROUBLED).collect())
             }
             Question::Samples { first, minutes } => Reply::Samples(
-                self.board.samples.read(first, minutes).into_iter().take(MAX_COUNTS).collect(),
+                self.shared_state
+                    .samples
+                    .read(first, minutes)
+                    .into_iter()
+                    .take(MAX_COUNTS)
+                    .collect(),
             ),
             Question::Dismiss(dismissal) => {
                 self.feed(Event::FailureDismissed(*dismissal));
@@ -135,7 +140,7 @@ impl Control {
 
     /// A task as this node knows it. `unanswered` says why its owner, if that is another node, does not speak for itself.
     pub(crate) fn describe(&self, name: &Name, unanswered: Option<Unanswered>) -> Option<TaskInfo> {
-        let (entry, now) = (self.board.registry.get(name)?, self.clock.boot());
+        let (entry, now) = (self.shared_state.registry.get(name)?, self.clock.boot());
         let is_own = entry.session == self.me;
         let account = self.runner.account(name).filter(|_| is_own);
         let step = account.as_ref().map(|(account, _)| account.step);
@@ -160,7 +165,7 @@ impl Control {
                 .as_ref()
                 .map_or_else(Vec::new, |_| self.machine.cordoned_candidates(name, entry.run)),
             blocker,
-            child: child.and_then(|child| self.board.registry.get(&child)),
+            child: child.and_then(|child| self.shared_state.registry.get(&child)),
             account,
             interruptions: interrupted
                 .filter(|interrupted| Some(interrupted.step) == step)
@@ -188,7 +193,8 @@ impl Control {
         let (spec, account) =
             (self.machine.spec_of(name, entry.run), facts.account.as_ref().map(|it| &it.0));
         let is_paused = |key: &&Name| {
-            facts.blocker.is_none() && self.board.controls.get().paused_keys.contains_key(*key)
+            facts.blocker.is_none()
+                && self.shared_state.controls.get().paused_keys.contains_key(*key)
         };
         let command = self.machine.command_of(name, entry.run.uuid);
         let is_undoing =
@@ -196,7 +202,9 @@ impl Control {
         let mut info = TaskInfo {
             why: match account.and_then(|it| it.throttled_by()).filter(is_paused) {
                 Some(key) => all_paused(&Target::Key(key.clone())),
-                None if self.board.registry.is_dismissed(&entry) => dismissed(name, &entry.note),
+                None if self.shared_state.registry.is_dismissed(&entry) => {
+                    dismissed(name, &entry.note)
+                }
                 None if entry.has_failed_undo() => failed_undo(&entry),
                 None if is_undoing => undoing(name, facts.why(unanswered)),
                 None => facts.why(unanswered),
@@ -204,7 +212,7 @@ impl Control {
             rest: account.map(Rest::of).unwrap_or_default(),
             ended_unix_ms: match self.machine.own_task(name).filter(|_| is_own) {
                 Some(own) => self.ended_ms(own),
-                None => self.board.registry.ended_ms(&entry),
+                None => self.shared_state.registry.ended_ms(&entry),
             },
             key: spec.and_then(Spec::key).cloned(),
             traceparent: spec.and_then(Spec::trace).map(|it| it.traceparent().to_owned()),
@@ -252,7 +260,7 @@ impl Control {
             Phase::Running | Phase::Finished | Phase::Cancelled => true,
             // The asking node lists these from the store.
             Phase::Failed => {
-                claim.terms.mode == Mode::External && self.machine.config().uses_ledger()
+                claim.terms.mode == Mode::External && self.machine.config().uses_store()
             }
             _ => false,
         };
@@ -299,7 +307,7 @@ impl Control {
         troubles.truncate(Overview::MAX_TROUBLES);
         let check = self.check_stop(ForecastDetail::Verdict);
         let report = NodeReport {
-            ready: self.board.view().serves(),
+            ready: self.shared_state.view().serves(),
             up_ms: ms(now.since(self.inspection.symptoms.started)),
             longest_step: longest,
             drain: self.shutdown.draining.as_ref().map(|draining| draining.progress(now)),
@@ -312,7 +320,7 @@ impl Control {
             needs_you,
             troubles,
             counts: self.count_own().into_iter().take(MAX_COUNTS).collect(),
-            throttles: self.board.lanes.describe(),
+            throttles: self.shared_state.lanes.describe(),
         }
     }
 
@@ -389,7 +397,8 @@ impl Control {
             NodeOrder::StopWaiting => self.feed(Event::StopWaiting),
             NodeOrder::Drain => {
                 self.drain(self.shutdown.drain_budget, oneshot::channel().0);
-                self.board.update(|view| !std::mem::replace(&mut view.is_drain_commanded, true));
+                self.shared_state
+                    .update(|view| !std::mem::replace(&mut view.is_drain_commanded, true));
             }
             NodeOrder::Later => return None,
         }

@@ -9,13 +9,12 @@ use crate::inspect::{Happened, History, HistoryQuery, Unanswered};
 use crate::node::control::Control;
 use crate::node::control::telemetry::tally::Measured;
 use crate::node::wire::Wire;
-use crate::rate::Seldom;
+use crate::rate::LogThrottle;
 use crate::rules::claim::Claim;
 use crate::rules::ids::{Name, SessionId};
-use crate::rules::io::Gone;
-use crate::rules::limits;
-use crate::rules::names;
+use crate::rules::interface::Gone;
 use crate::rules::time::Time;
+use crate::rules::{limits, names};
 
 /// Moves come in thousands and must not be slowed, so their entries are collected for this long.
 const MOVE_BATCH_DELAY: Duration = Duration::from_millis(200);
@@ -33,7 +32,7 @@ const WITNESSES: usize = 2;
 
 /// The history, and what is to be done about it next.
 #[derive(Debug)]
-pub(in crate::node) struct Chronicle {
+pub(in crate::node) struct HistoryKeeper {
     log: Log,
     /// The number of the last own entry that was sent.
     sent: u64,
@@ -51,10 +50,10 @@ pub(in crate::node) struct Chronicle {
     expired: Time,
     has_joined: bool,
     /// Limits the warnings about locks that had two holders.
-    taken_locks: Seldom,
+    taken_locks: LogThrottle,
 }
 
-impl Chronicle {
+impl HistoryKeeper {
     pub(in crate::node) fn new(me: &SessionId, now: Time, wall_ms: u64) -> Self {
         Self {
             log: Log::new(me.nonce.as_u128() as u64, wall_ms),
@@ -67,7 +66,7 @@ impl Chronicle {
             filled: None,
             expired: now,
             has_joined: false,
-            taken_locks: Seldom::default(),
+            taken_locks: LogThrottle::default(),
         }
     }
 
@@ -80,19 +79,19 @@ impl Chronicle {
 impl Control {
     /// Adds an entry to the history of the cluster.
     pub(in crate::node) fn record(&mut self, task: Option<Name>, what: Happened) {
-        let (now, chronicle) = (self.clock.boot(), &mut self.inspection.chronicle);
+        let (now, history) = (self.clock.boot(), &mut self.inspection.history);
         let due = match &what {
             Happened::Moved { gap_ms, redone_ms, .. } => {
-                let (count, gap, redone) = chronicle.moves;
-                chronicle.moves = (count + 1, gap.max(gap_ms.unwrap_or(0)), redone.max(*redone_ms));
+                let (count, gap, redone) = history.moves;
+                history.moves = (count + 1, gap.max(gap_ms.unwrap_or(0)), redone.max(*redone_ms));
                 now + MOVE_BATCH_DELAY
             }
-            _ => now.max(chronicle.rests_until),
+            _ => now.max(history.rests_until),
         };
-        chronicle.due = Some(chronicle.due.map_or(due, |before| before.min(due)));
+        history.due = Some(history.due.map_or(due, |before| before.min(due)));
         let record = Record { at_ms: self.clock.wall_ms(), node: self.me.node.clone(), task, what };
-        if chronicle.log.record(record.clone()) {
-            self.board.tell_happened(&record);
+        if history.log.record(record.clone()) {
+            self.shared_state.tell_happened(&record);
         }
     }
 
@@ -100,7 +99,7 @@ impl Control {
         &mut self,
         name: &Name,
         (from, to): (&SessionId, &SessionId),
-        cause: crate::Cause,
+        cause: crate::rules::interface::Cause,
         Measured { gap, redone, step }: Measured,
     ) {
         let (from, to) = (from.node.clone(), to.node.clone());
@@ -110,7 +109,12 @@ impl Control {
     }
 
     /// Records that a task has stopped and does not continue.
-    pub(in crate::node) fn record_halt(&mut self, name: &Name, state: crate::TaskState, why: &str) {
+    pub(in crate::node) fn record_halt(
+        &mut self,
+        name: &Name,
+        state: crate::registry::TaskState,
+        why: &str,
+    ) {
         let why = limits::clipped(why.to_owned(), Claim::MAX_NOTE);
         self.record(Some(name.clone()), Happened::Halted { state, why });
     }
@@ -132,7 +136,7 @@ impl Control {
         at: u64,
     ) {
         let overlap_ms = self.clock.wall_ms().saturating_sub(at.max(lock.registered_at) / 1000);
-        if let Some(unsaid) = self.inspection.chronicle.taken_locks.speak(self.clock.boot()) {
+        if let Some(unsaid) = self.inspection.history.taken_locks.speak(self.clock.boot()) {
             tracing::warn!(
                 target: "handover::node", lock = %crate::error::one_line(&lock.name), by = %by.node, overlap_ms, unsaid,
                 "a lock had two holders: another node acquired it while this node still held it; \
@@ -145,7 +149,7 @@ impl Control {
     }
 
     pub(in crate::node) fn record_join(&mut self) {
-        if !std::mem::replace(&mut self.inspection.chronicle.has_joined, true) {
+        if !std::mem::replace(&mut self.inspection.history.has_joined, true) {
             self.record(None, Happened::Joined { revision: self.revision.clone() });
         }
     }
@@ -170,51 +174,51 @@ impl Control {
 
     /// Sends, fetches and forgets, as far as that is due.
     pub(in crate::node) fn keep_history(&mut self, now: Time) {
-        if self.inspection.chronicle.due.is_some_and(|due| now >= due) {
+        if self.inspection.history.due.is_some_and(|due| now >= due) {
             self.send_history();
         }
-        let chronicle = &self.inspection.chronicle;
-        let waited = chronicle.asked.1.map_or(NEW_PEER_FETCH_INTERVAL, |asked| now.since(asked));
-        let has_new_peers = !chronicle.unasked.is_empty();
+        let history = &self.inspection.history;
+        let waited = history.asked.1.map_or(NEW_PEER_FETCH_INTERVAL, |asked| now.since(asked));
+        let has_new_peers = !history.unasked.is_empty();
         if waited >= if has_new_peers { NEW_PEER_FETCH_INTERVAL } else { FETCH_INTERVAL } {
             self.fetch_history(now);
         }
-        if now.since(self.inspection.chronicle.expired) >= FETCH_INTERVAL * 10 {
-            self.inspection.chronicle.expired = now;
-            self.inspection.chronicle.log.expire(self.clock.wall_ms());
+        if now.since(self.inspection.history.expired) >= FETCH_INTERVAL * 10 {
+            self.inspection.history.expired = now;
+            self.inspection.history.log.expire(self.clock.wall_ms());
         }
     }
 
     /// Sends this node's new entries to all that read them.
     pub(in crate::node) fn send_history(&mut self) {
         if let (count @ 1.., longest_gap_ms, redone_ms) =
-            std::mem::take(&mut self.inspection.chronicle.moves)
+            std::mem::take(&mut self.inspection.history.moves)
         {
             self.record(None, Happened::Moves { count, longest_gap_ms, redone_ms });
         }
-        (self.inspection.chronicle.due, self.inspection.chronicle.rests_until) =
+        (self.inspection.history.due, self.inspection.history.rests_until) =
             (None, self.clock.boot() + MIN_BATCH_INTERVAL);
         let readers: Vec<SessionId> = self.reachable_peers().cloned().collect();
-        while self.inspection.chronicle.sent < self.inspection.chronicle.log.recorded() {
-            let (page, upto) = self.inspection.chronicle.log.own_after(
-                self.inspection.chronicle.sent,
+        while self.inspection.history.sent < self.inspection.history.log.recorded() {
+            let (page, upto) = self.inspection.history.log.own_after(
+                self.inspection.history.sent,
                 BATCH,
                 self.clock.wall_ms(),
             );
-            self.inspection.chronicle.sent = upto;
+            self.inspection.history.sent = upto;
             self.send_each(&readers, &Wire::Happened(Box::new(page)));
         }
     }
 
     /// Asks the oldest peer that has not been asked. Without one, asks each in turn: a message can be lost.
     fn fetch_history(&mut self, now: Time) {
-        let mut unasked = std::mem::take(&mut self.inspection.chronicle.unasked);
+        let mut unasked = std::mem::take(&mut self.inspection.history.unasked);
         // A peer's record may come after its link.
         unasked.retain(|peer| {
             self.peers.is_linked(peer) && self.reaches(peer) != Err(Unanswered::Gone)
         });
         let readers = || self.reachable_peers();
-        let last = self.inspection.chronicle.asked.0.as_ref();
+        let last = self.inspection.history.asked.0.as_ref();
         let next = match unasked.is_empty() {
             true => readers().find(|peer| Some(*peer) > last).or_else(|| readers().next()),
             false => readers().find(|peer| unasked.contains(peer)),
@@ -222,42 +226,42 @@ impl Control {
         let next = next.cloned();
         if let Some(peer) = &next {
             unasked.remove(peer);
-            self.send(peer, &Wire::Missed(self.inspection.chronicle.log.seen()));
+            self.send(peer, &Wire::Missed(self.inspection.history.log.seen()));
         }
         if next.is_some() || unasked.is_empty() {
-            self.inspection.chronicle.asked = (next, Some(now));
+            self.inspection.history.asked = (next, Some(now));
         }
-        self.inspection.chronicle.unasked = unasked;
+        self.inspection.history.unasked = unasked;
     }
 
     pub(in crate::node) fn on_missed(&mut self, from: &SessionId, seen: &Seen) {
-        let page = self.inspection.chronicle.log.missing(seen, self.clock.wall_ms());
+        let page = self.inspection.history.log.missing(seen, self.clock.wall_ms());
         self.send(from, &Wire::Happened(Box::new(page)));
     }
 
     pub(in crate::node) fn on_happened(&mut self, from: SessionId, page: Page) {
         let (now_ms, more) = (self.clock.wall_ms(), page.more);
-        let merged = self.inspection.chronicle.log.merge(page, now_ms);
+        let merged = self.inspection.history.log.merge(page, now_ms);
         let news = merged
             .fresh
             .iter()
             .filter(|record| now_ms.saturating_sub(record.at_ms) < MAX_EVENT_AGE_MS);
-        news.for_each(|record| self.board.tell_happened(record));
+        news.for_each(|record| self.shared_state.tell_happened(record));
         // The sender of a gap may be draining, and soon gone; but each of its next messages has the same gap.
         let now = self.clock.boot();
         let is_urgent = merged.gap
-            && self.inspection.chronicle.filled.is_none_or(|at| now.since(at) >= MOVE_BATCH_DELAY);
+            && self.inspection.history.filled.is_none_or(|at| now.since(at) >= MOVE_BATCH_DELAY);
         if is_urgent {
-            self.inspection.chronicle.filled = Some(now);
+            self.inspection.history.filled = Some(now);
         }
         if is_urgent || (more && merged.advanced) {
-            self.send(&from, &Wire::Missed(self.inspection.chronicle.log.seen()));
+            self.send(&from, &Wire::Missed(self.inspection.history.log.seen()));
         } else if more || merged.gap {
-            self.inspection.chronicle.unasked.insert(from);
+            self.inspection.history.unasked.insert(from);
         }
     }
 
     pub(crate) fn read_history(&self, query: &HistoryQuery) -> History {
-        self.inspection.chronicle.log.read(query, self.me.node.clone(), self.clock.wall_ms())
+        self.inspection.history.log.read(query, self.me.node.clone(), self.clock.wall_ms())
     }
 }

@@ -66,12 +66,12 @@ impl Control {
             is_undoing,
             ..
         } = summary;
-        let entry = self.board.registry.get(&name).filter(|entry| entry.run.uuid == run);
+        let entry = self.shared_state.registry.get(&name).filter(|entry| entry.run.uuid == run);
         let run = entry.as_ref().map_or(RunId { number: 0, uuid: run }, |entry| entry.run);
         let left = |at: u64| at.saturating_sub(self.clock.wall_ms());
         let archived = self.body_of(&name, run).and_then(|body| body.context).unwrap_or_default();
         let (key, trace) = (key.or(archived.key), trace_in(&nodes).or(archived.trace));
-        let controls = self.board.controls.get();
+        let controls = self.shared_state.controls.get();
         let pause = controls
             .pause_of(&kind, key.as_ref())
             .filter(|_| !is_undoing)
@@ -86,7 +86,10 @@ impl Control {
         let rate = rate.or_else(|| {
             let group = (kind.clone(), key.clone()?);
             let text = format!("waits behind tasks with the key {} that wait for a rate", group.1);
-            self.board.throttled.is_deferred(&group).then(|| Why::calm("waits_for_rate", text))
+            self.shared_state
+                .throttled
+                .is_deferred(&group)
+                .then(|| Why::calm("waits_for_rate", text))
         });
         let why = match &status {
             _ if status.state() == Some(State::Waiting) && admission.needs_you => admission.clone(),
@@ -121,7 +124,7 @@ impl Control {
                     "fix the cause; the task then continues automatically",
                 )
             }),
-            Status::Active | Status::Cancelling if self.external.is_none() => {
+            Status::Active | Status::Cancelling if self.store_driver.is_none() => {
                 Why::calm("starting", "is about to start")
             }
             Status::Cancelling => Why::calm(
@@ -149,12 +152,15 @@ impl Control {
             Status::Cancelled => Why::calm("cancelled", "was cancelled"),
             Status::Failed
                 if dismissed
-                    || entry.as_ref().is_some_and(|it| self.board.registry.is_dismissed(it)) =>
+                    || entry
+                        .as_ref()
+                        .is_some_and(|it| self.shared_state.registry.is_dismissed(it)) =>
             {
                 why::dismissed(&name, &note)
             }
             Status::Failed => {
-                let child = child_in(&note).and_then(|child| self.board.registry.get(&child));
+                let child =
+                    child_in(&note).and_then(|child| self.shared_state.registry.get(&child));
                 failed(&name, &note, false, child.as_ref())
             }
         };
@@ -172,7 +178,7 @@ impl Control {
                 _ => Rest::Awake,
             },
             ended_unix_ms: ended_ms
-                .or_else(|| self.board.registry.ended_ms(entry.as_ref()?))
+                .or_else(|| self.shared_state.registry.ended_ms(entry.as_ref()?))
                 .filter(|_| status.is_ended()),
             key,
             traceparent: trace.map(|it| it.traceparent().to_owned()),
@@ -229,7 +235,7 @@ impl Control {
             );
         }
         if is_own
-            && self.external.is_some()
+            && self.store_driver.is_some()
             && !config.import.is_before_switch()
             && mode != Mode::External
         {

@@ -18,7 +18,7 @@ use crate::rules::time::Time;
 
 /// This folder's part of the control loop's state.
 pub(crate) struct Inspection {
-    pub(super) chronicle: history::Chronicle,
+    pub(super) history: history::HistoryKeeper,
     faults: Faults,
     pub(super) lost: LostPeers,
     promises: promises::Promises,
@@ -28,7 +28,7 @@ pub(crate) struct Inspection {
 impl Inspection {
     pub(crate) fn new(me: &SessionId, now: Time, wall_ms: u64) -> Self {
         Self {
-            chronicle: history::Chronicle::new(me, now, wall_ms),
+            history: history::HistoryKeeper::new(me, now, wall_ms),
             faults: Faults::default(),
             lost: LostPeers::default(),
             promises: promises::Promises::default(),

@@ -22,7 +22,7 @@ impl Control {
             if matches!(fault, Fault::TcpBlocked | Fault::OneWay | Fault::LargePacketsLost)
                 && let Some(address) = self.peers.address(&peer)
             {
-                self.board.tell(NodeEvent::Unlinked { peer, address });
+                self.shared_state.tell(NodeEvent::Unlinked { peer, address });
             }
         }
         for (fault, peers) in self.inspection.faults.confirmed() {

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use crate::inspect::{NodeInfo, Rest, Verdict, summary};
 use crate::node::control::Control;
-use crate::node::shared::control_loop::Roll;
-use crate::node::shared::records::is_in_ledger;
+use crate::node::shared::control_loop::NodeRoster;
+use crate::node::shared::records::is_listed_by_store;
 use crate::node::wire::question::OwnCount;
 use crate::registry::TaskState;
 use crate::rules::ids::{Kind, SessionId};
-use crate::rules::io::Gone;
+use crate::rules::interface::Gone;
 use crate::rules::record::{NodeRecord, NodeState};
 
 impl Control {
-    pub(crate) fn roll(&self) -> Roll {
+    pub(crate) fn roll(&self) -> NodeRoster {
         let info = |session: &SessionId, state, gone: Option<Gone>, record: Option<&NodeRecord>| {
             NodeInfo {
                 node: session.node.clone(),
@@ -60,7 +60,7 @@ impl Control {
         let (missed, twice) =
             (self.inspection.symptoms.missed().to_vec(), self.machine.may_run_alone());
         let deploy = summary::deploy(&records).into_iter().chain(self.import_progress());
-        Roll { nodes, deploy: deploy.reduce(|a, b| format!("{a}; {b}")), full, missed, twice }
+        NodeRoster { nodes, deploy: deploy.reduce(|a, b| format!("{a}; {b}")), full, missed, twice }
     }
 
     /// Counts the tasks that this node holds, and that no store counts. Each registered kind occurs.
@@ -70,9 +70,9 @@ impl Control {
             config.record.kinds.keys().map(|kind| ((kind, TaskState::Running, Rest::Awake), 0));
         let mut counts: BTreeMap<_, u32> = registered.collect();
         for own in self.machine.own_tasks() {
-            let Some(entry) = self.board.registry.get(&own.claim().name) else { continue };
+            let Some(entry) = self.shared_state.registry.get(&own.claim().name) else { continue };
             let is_counted =
-                entry.retired.is_some() || (config.uses_ledger() && is_in_ledger(&entry));
+                entry.retired.is_some() || (config.uses_store() && is_listed_by_store(&entry));
             if entry.session == self.me && !entry.expired && !is_counted {
                 let rest = self.runner.read_account(&entry.name, Rest::of).unwrap_or_default();
                 *counts.entry((own.kind(), entry.state, rest)).or_default() += 1;

@@ -240,7 +240,7 @@ impl Control {
             );
             Why::urgent("too_many_names", text, "raise `max_names`")
         });
-        let lacks_room = !config.actor_kinds.is_empty() && !self.machine.has_room_for_actors();
+        let lacks_room = !config.actor_kinds.is_empty() && !self.machine.has_capacity_for_actors();
         let crowded = crowded.or_else(|| {
             let text = format!(
                 "knows {}, and keeps the rest of `max_names` for other work, so no new actor can start",

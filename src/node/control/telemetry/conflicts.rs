@@ -110,9 +110,9 @@ impl Control {
         if ours {
             metrics::conflict(kept == self.me);
         }
-        self.board.registry.report(&name, event);
+        self.shared_state.registry.report(&name, event);
         if ours {
-            self.board.tell(NodeEvent::Conflict { name, kept, stopped, overlap });
+            self.shared_state.tell(NodeEvent::Conflict { name, kept, stopped, overlap });
         }
     }
 }
@@ -131,13 +131,13 @@ pub(crate) struct Conflict {
 #[derive(Debug, Default)]
 pub(crate) struct Conflicts {
     last: u64,
-    untold: BTreeMap<u64, Untold>,
+    untold: BTreeMap<u64, UnsentConflict>,
     /// Of every peer, what may be told again.
     received: BTreeMap<SessionId, BTreeSet<u64>>,
 }
 
 #[derive(Debug)]
-struct Untold {
+struct UnsentConflict {
     conflict: Conflict,
     until: Time,
     /// Who has not confirmed it, and when it was sent to them last.
@@ -152,7 +152,8 @@ impl Conflicts {
         }
         self.last += 1;
         let left = others.map(|peer| (peer, None)).collect();
-        self.untold.insert(self.last, Untold { conflict, until: now + CONFLICT_REPORT_TTL, left });
+        self.untold
+            .insert(self.last, UnsentConflict { conflict, until: now + CONFLICT_REPORT_TTL, left });
     }
 
     /// What comes before this number is never told again.

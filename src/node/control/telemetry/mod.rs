@@ -7,7 +7,7 @@ pub(super) mod tally;
 
 use self::conflicts::Conflicts;
 use self::tally::Tally;
-use crate::rate::Seldom;
+use crate::rate::LogThrottle;
 use crate::rules::time::Time;
 
 /// This folder's part of the control loop's state.
@@ -29,9 +29,9 @@ impl Telemetry {
 /// Rate limits for the log lines that a peer or a broken disk can cause without end.
 #[derive(Default)]
 pub(crate) struct LogLimits {
-    pub(super) bad_frames: Seldom,
-    pub(super) bad_records: Seldom,
-    pub(crate) unstored: Seldom,
-    unstored_elsewhere: Seldom,
-    pub(super) undeleted: Seldom,
+    pub(super) bad_frames: LogThrottle,
+    pub(super) bad_records: LogThrottle,
+    pub(crate) unstored: LogThrottle,
+    unstored_elsewhere: LogThrottle,
+    pub(super) undeleted: LogThrottle,
 }

@@ -8,7 +8,7 @@ use crate::node::shared::metrics;
 use crate::registry::TaskState;
 use crate::rules::claim::Phase;
 use crate::rules::ids::{Name, NodeId, SessionId};
-use crate::rules::io::{Cause, CutStep, Gone, Notice};
+use crate::rules::interface::{Cause, CutStep, Gone, Notice};
 use crate::rules::lease::Epoch;
 use crate::rules::mode::Mode;
 use crate::rules::names;
@@ -62,8 +62,8 @@ impl Control {
             }
             Notice::Started { name, epoch, cause, reason, from, freed_at: freed } => {
                 let started = self.on_started(name.clone(), epoch, (cause, reason), from, freed);
-                let Some(reason) = reason else { return self.board.tell(started) };
-                self.board.tell(started);
+                let Some(reason) = reason else { return self.shared_state.tell(started) };
+                self.shared_state.tell(started);
                 NodeEvent::StartReason { name, reason }
             }
             Notice::Stalled { lasted, taken_over: elsewhere } => {
@@ -109,13 +109,13 @@ impl Control {
             Notice::StepInterrupted(interrupted) => self.on_step_interrupted(interrupted),
             Notice::Ended { name, phase } => {
                 if phase == Phase::Superseded {
-                    self.tell_feeder_of_loss(&name);
+                    self.tell_poller_of_loss(&name);
                 }
                 self.on_task_ended(name, &phase)
             }
             Notice::Conflict { name, kept, stopped } => {
                 if stopped == self.me {
-                    self.tell_feeder_of_loss(&name);
+                    self.tell_poller_of_loss(&name);
                 }
                 return self.on_conflict(name, kept, stopped);
             }
@@ -147,7 +147,7 @@ impl Control {
     /// Something a person should look at.
     pub(crate) fn warn(&self, text: String) {
         tracing::warn!(target: "handover::node", "{}", one_line(&text));
-        self.board.tell(NodeEvent::Warning { text });
+        self.shared_state.tell(NodeEvent::Warning { text });
     }
 
     /// A disk that takes nothing more fails every write of every task: all are counted, and people are
@@ -190,7 +190,7 @@ impl Control {
             self.fenced.remove(&mode);
         }
         metrics::fenced(mode, fenced);
-        self.show_state(self.board.view().state);
+        self.show_state(self.shared_state.view().state);
     }
 
     fn on_state(&mut self, state: NodeState) -> NodeEvent {
@@ -221,7 +221,7 @@ impl Control {
     fn on_peer_gone(&mut self, peer: SessionId, why: Gone, listed: bool) -> Option<NodeEvent> {
         self.names.feed(&*self.clock, || names::Event::PeerGone(peer.clone(), why));
         if why != Gone::Left {
-            self.board.offices.report_casts_in_doubt(&peer);
+            self.shared_state.routers.report_casts_in_doubt(&peer);
         }
         if listed && why != Gone::Left {
             self.find_lost_ends(&peer);

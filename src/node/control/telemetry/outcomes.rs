@@ -4,7 +4,7 @@ use crate::node::control::Control;
 use crate::node::shared::metrics;
 use crate::node::shared::samples::minute_of;
 use crate::rules::ids::{Kind, Name};
-use crate::rules::io::Outcome;
+use crate::rules::interface::Outcome;
 use crate::store::Stats;
 
 impl Control {
@@ -28,7 +28,7 @@ impl Control {
     fn count(&self, kind: &Kind, stats: Stats) {
         if !kind.is_internal() {
             metrics::outcomes(kind, &stats);
-            self.board.samples.add(kind, minute_of(self.clock.wall_ms()), stats);
+            self.shared_state.samples.add(kind, minute_of(self.clock.wall_ms()), stats);
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::registry::TaskState;
 use crate::rules::branch::Header;
 use crate::rules::claim::{Claim, Phase};
 use crate::rules::ids::{Kind, Name, RunId, SessionId};
-use crate::rules::io::{Cause, Origin};
+use crate::rules::interface::{Cause, Origin};
 use crate::rules::machine::{Machine, ParkedFor};
 use crate::rules::time::Time;
 

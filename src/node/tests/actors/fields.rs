@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use super::*;
-use crate::post::Message;
+use crate::messaging::Message;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Bare {

@@ -76,8 +76,8 @@ fn reconcile_gets_the_users_states() {
             state,
             progress: None,
             steps: 1,
-            node: crate::NodeId::new("a").unwrap(),
-            epoch: crate::Epoch(1),
+            node: crate::nodes::NodeId::new("a").unwrap(),
+            epoch: crate::tasks::Epoch(1),
         }
     };
     let merged = Adapter::new(Sum).reconcile(&None, branch(1), branch(2));
@@ -115,14 +115,14 @@ struct Coloured {
     colour: String,
 }
 
-impl<M: crate::post::Message> Actor for Profile<M> {
+impl<M: crate::messaging::Message> Actor for Profile<M> {
     const KIND: &'static str = "profile";
     type State = String;
     type Event = ();
     type Messages = (M,);
 }
 
-impl<M: crate::post::Message> Handler<M> for Profile<M> {
+impl<M: crate::messaging::Message> Handler<M> for Profile<M> {
     const NAME: &'static str = "put";
     type Answer = String;
 

@@ -3,8 +3,8 @@
 use super::traffic::{Does, NUMBER, Recorder};
 use super::workload::{Order, Stage, after};
 use super::*;
-use crate::NodeOrder;
 use crate::inspect::{BulkCommand, TaskQuery};
+use crate::nodes::NodeOrder;
 use crate::store::{Enqueue, MemoryStore};
 
 impl Cluster {

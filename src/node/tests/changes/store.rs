@@ -487,7 +487,7 @@ async fn a_queued_run_gets_the_row_of_its_finished_predecessor() {
     node.run::<Order>("job", Stage::Finished).await.unwrap().output().await.unwrap();
     let run = node.local().registry().get(&name).unwrap().run;
     node.enqueue::<Order>("job", Stage::Finished, after(SOON * 100).again()).await.unwrap();
-    let mut slow = ledger::connection::Connection::to(&store);
+    let mut slow = with_store::connection::Connection::to(&store);
     slow.write_delay = SECOND;
     cluster
         .replace(&["b"], &Setup::memory().without_queue().with(move |it| it.store(slow.clone())))

@@ -3,8 +3,8 @@
 use super::super::logging::log_of_this_thread;
 use super::super::serving::plug::Plug;
 use super::*;
-use crate::Consent;
 use crate::inspect::{Happened, HistoryQuery, NameKind, NamePage, NameQuery};
+use crate::names::Consent;
 
 /// The nodes a, b and c, and the network of a.
 async fn cluster() -> (Plug, [Node; 3]) {

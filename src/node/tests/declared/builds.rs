@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_task_gets_the_arguments_of_its_build_and_keeps_its_state() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 1), 2).await;
         assert_eq!(cluster.continues("feed/0").await, "r1");
         for revision in ["r2", "r1"] {
@@ -21,7 +21,7 @@ async fn a_task_gets_the_arguments_of_its_build_and_keeps_its_state() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_removed_task_stops_with_the_last_node_that_declares_it() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 2), 2).await;
         for removing in [declaring("r2", 1), plain("r3")] {
             cluster.add(&removing).await;
@@ -42,7 +42,7 @@ async fn a_removed_task_stops_with_the_last_node_that_declares_it() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_crashing_canary_stops_nothing_and_its_new_task_waits() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 1), 2).await;
         let canary = Build { revision: "r2", names: Some(vec![feed(1)]) };
         for _ in 0..2 {
@@ -61,7 +61,7 @@ async fn a_crashing_canary_stops_nothing_and_its_new_task_waits() {
 #[cfg(feature = "redb")]
 #[tokio::test(start_paused = true)]
 async fn a_full_restart_remembers_that_a_task_was_declared() {
-    for keeps in [Keeps::Disk, Keeps::Ledger] {
+    for keeps in [Keeps::Disk, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 2), 1).await;
         cluster.continues("feed/1").await;
         cluster.restart(&declaring("r2", 1)).await;
@@ -83,7 +83,7 @@ async fn a_full_restart_remembers_that_a_task_was_declared() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_continues_under_a_build_that_calls_run_unless_it_is_paused() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 2), 2).await;
         cluster.continues("feed/1").await;
         cluster.node().task("feed/1").pause().await.unwrap();
@@ -105,7 +105,7 @@ async fn a_task_continues_under_a_build_that_calls_run_unless_it_is_paused() {
 
 #[tokio::test(start_paused = true)]
 async fn tasks_of_run_are_adopted_with_their_states_even_if_they_have_failed() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &plain("r1"), 1).await;
         let failed = cluster.node().run::<Feed>("feed/0", "r1".into()).await.unwrap();
         cluster.continues("feed/0").await;
@@ -128,7 +128,7 @@ async fn tasks_of_run_are_adopted_with_their_states_even_if_they_have_failed() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_pause_holds_through_deploys() {
-    for keeps in [Keeps::Memory, Keeps::Disk, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Disk, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 1), 1).await;
         cluster.continues("feed/0").await;
         cluster.node().task("feed/0").pause().await.unwrap();

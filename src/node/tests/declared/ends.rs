@@ -16,7 +16,7 @@ async fn replace_nodes_and_wait(cluster: &mut Cluster) {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_finished_task_stays_finished_until_a_retry() {
-    for keeps in [Keeps::Memory, Keeps::Disk, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Disk, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 1), 1).await;
         cluster.world().last_offset = Some(3);
         until("it finishes", || cluster.reads("feed/0").len() == 3).await;
@@ -42,7 +42,7 @@ async fn cancel(cluster: &Cluster) {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_cancelled_task_stays_stopped_and_a_retry_continues_it() {
-    for keeps in [Keeps::Memory, Keeps::Disk, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Disk, Keeps::Store] {
         let mut cluster = Cluster::new(keeps, &declaring("r1", 1), 1).await;
         cluster.continues("feed/0").await;
         cancel(&cluster).await;
@@ -64,7 +64,7 @@ async fn a_cancelled_task_stays_stopped_and_a_retry_continues_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_state_that_the_store_has_dropped_is_not_replaced_unasked() {
-    let cluster = Cluster::new(Keeps::Ledger, &declaring("large", 1), 1).await;
+    let cluster = Cluster::new(Keeps::Store, &declaring("large", 1), 1).await;
     cluster.continues("feed/0").await;
     cancel(&cluster).await;
     let task = cluster.node().task("feed/0");
@@ -91,7 +91,7 @@ async fn an_ordinary_task_of_a_declared_kind_fails_and_ends_as_usual() {
 
 /// Deploys a store, and stops all nodes for longer than the store keeps the ordinary runs of the kind.
 async fn import_and_wait(cluster: &mut Cluster) {
-    cluster.keeps = Keeps::Ledger;
+    cluster.keeps = Keeps::Store;
     cluster.deploy(&declaring("r2", 1)).await;
     sleep(MINUTE).await;
     cluster.stop_oldest().await;

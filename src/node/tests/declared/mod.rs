@@ -71,7 +71,7 @@ enum Keeps {
     Memory,
     #[cfg(feature = "redb")]
     Disk,
-    Ledger,
+    Store,
 }
 
 /// A build: the names that it declares with these arguments, or none if it only registers the kind.
@@ -136,7 +136,7 @@ impl Cluster {
             Keeps::Memory => node,
             #[cfg(feature = "redb")]
             Keeps::Disk => node.data_dir(self.disks.path().join(id)),
-            Keeps::Ledger => node.store(self.store.clone()),
+            Keeps::Store => node.store(self.store.clone()),
         })
         .await;
         self.nodes.push(node.clone());
@@ -231,7 +231,7 @@ impl Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_of_any_length_costs_no_offset() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let cluster = Cluster::new(keeps, &declaring("r1", 1), 1).await;
         for is_error_fatal in [false, true] {
             cluster.continues("feed/0").await;

@@ -22,7 +22,7 @@ impl Cluster {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn tasks_are_spread_with_the_fewest_moves() {
-    for keeps in [Keeps::Memory, Keeps::Ledger] {
+    for keeps in [Keeps::Memory, Keeps::Store] {
         let (mut cluster, mut moves) = (Cluster::new(keeps, &declaring("r1", 12), 2).await, 0);
         cluster.settle(&[6, 6], &mut moves).await;
         cluster.add(&declaring("r1", 12)).await;

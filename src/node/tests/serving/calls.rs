@@ -1,8 +1,8 @@
 use super::plug::Plug;
 use super::*;
 use crate::link::Receive;
+use crate::messaging::WireMessage;
 use crate::msgpack;
-use crate::post::Letter;
 use crate::rules::names::Scope;
 
 async fn no_write_is_lost_or_doubled<T: crate::task::Job<Args = bool>>(has_store: bool) {
@@ -335,11 +335,11 @@ async fn a_late_letter_through_a_relay_does_not_divert_the_answer_to_a_direct_ca
     let room = hotel.open_on(owner).await;
     let late_letter = async {
         sleep(Duration::from_millis(10)).await;
-        let encode = |letter: Letter| msgpack::encode(&(Scope::Tasks, letter)).unwrap();
-        let letter = encode(Letter::Ask { to: room.name().unwrap(), sent: 0 });
+        let encode = |letter: WireMessage| msgpack::encode(&(Scope::Tasks, letter)).unwrap();
+        let letter = encode(WireMessage::Ask { to: room.name().unwrap(), sent: 0 });
         let (from, to) = (hotel.web.session().clone(), owner.session().clone());
-        let relayed = encode(Letter::Relay { from, to, letter });
-        owner.local().board.offices.receive(relay.session(), relayed);
+        let relayed = encode(WireMessage::Relay { from, to, wire_message: letter });
+        owner.local().shared_state.routers.receive(relay.session(), relayed);
         plug.stall_streams();
     };
     let call = timeout(Duration::from_secs(2), write(&room, Ask::Slow(1, 20)));

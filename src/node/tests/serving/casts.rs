@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::link::Receive;
+use crate::messaging::{Body, Purpose, WireMessage};
 use crate::node::tests::logging::log_of_this_thread;
-use crate::post::{Body, Letter, Purpose};
 use crate::rules::names::Scope;
 
 #[tokio::test(start_paused = true)]
@@ -28,15 +28,15 @@ async fn a_stuck_member_delays_neither_the_publisher_nor_the_other_members() {
     assert!(log.contains("too many messages wait"), "{log}");
 }
 
-/// Sends the letter of `Handle::cast` in 0.5.0, which is that of a cast to a process.
-async fn cast(from: &Node, to: &Node, message: impl crate::post::Message) {
-    let (office, room) = (&from.local().board.tasks, Name::new("room").unwrap());
-    assert!(office.cast(to.session(), &room, Body::new(message)).await.is_ok());
+/// Sends the message of `Handle::cast` in 0.5.0, which is that of a cast to a process.
+async fn cast(from: &Node, to: &Node, message: impl crate::messaging::Message) {
+    let (router, room) = (&from.local().shared_state.tasks, Name::new("room").unwrap());
+    assert!(router.cast(to.session(), &room, Body::new(message)).await.is_ok());
 }
 
 /// Delivers the letter with which 0.5.0 sends an unread cast after its task.
 fn forward(hotel: &Hotel, to: &Node, ask: Ask) {
-    let letter = Letter::Post {
+    let letter = WireMessage::Post {
         to: Name::new("room").unwrap(),
         body: Body::new(ask).encoded().unwrap(),
         call: None,
@@ -46,7 +46,7 @@ fn forward(hotel: &Hotel, to: &Node, ask: Ask) {
         left_ms: None,
     };
     let letter = crate::msgpack::encode(&(Scope::Tasks, letter)).unwrap();
-    to.local().board.offices.receive(hotel.other_web.session(), letter);
+    to.local().shared_state.routers.receive(hotel.other_web.session(), letter);
 }
 
 /// For each warning with this cause, the number of lost messages.
@@ -69,8 +69,8 @@ async fn a_running_task_reads_the_casts_of_the_last_release_in_order() {
     }
     assert_eq!(hotel.read().await, Vec::from_iter(0..600));
 
-    let office = &hotel.web.local().board.tasks;
-    let holds_casts = office.request(host.session(), &room.name().unwrap(), Purpose::Flush).await;
+    let router = &hotel.web.local().shared_state.tasks;
+    let holds_casts = router.request(host.session(), &room.name().unwrap(), Purpose::Flush).await;
     assert_eq!(holds_casts.ok().map(Body::open), Some(Ok(false)));
 }
 

@@ -2,7 +2,7 @@
 
 use super::plug::Plug;
 use super::*;
-use crate::node::tests::ledger::connection::Connection;
+use crate::node::tests::with_store::connection::Connection;
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]

@@ -14,7 +14,7 @@ mod sizes;
 
 use super::*;
 use crate::error::{Error, Result};
-use crate::post::{EventPosition, Request};
+use crate::messaging::{EventPosition, Request};
 use crate::store::MemoryStore;
 use crate::task::{Run, RunCx, Running};
 

@@ -2,7 +2,7 @@
 
 use super::plug::Plug;
 use super::*;
-use crate::node::tests::ledger::connection::Connection;
+use crate::node::tests::with_store::connection::Connection;
 
 /// The owner is cut off with the event 1. The hotel has taken the room over, and has saved the event 2.
 struct Takeover {

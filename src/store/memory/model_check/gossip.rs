@@ -9,7 +9,7 @@ use super::world::{SESSIONS, World};
 use crate::rules::machine::QUIET_PERIOD;
 use crate::rules::rows::claimant::{ClaimContext, Claimant, Input};
 use crate::rules::rows::placement::{PlacementResult, Step};
-use crate::rules::rows::stale::{ROW_READ_INTERVAL, Verdict};
+use crate::rules::rows::stale::{ROW_READ_INTERVAL, ReviewOutcome};
 use crate::rules::rows::{GossipedRun, GossipedState, Liveness};
 
 /// How gossip gives a task to a node.
@@ -182,12 +182,12 @@ impl World {
         let winner = SESSIONS[if self.nodes[at].task.is_some() { at } else { 1 - at }];
         let row = self.database.row().filter(|_| self.bug != Some(Bug::DropsClaimsUnread));
         match review.judge(row.as_ref(), Some(winner)) {
-            Verdict::Keep => {}
-            Verdict::Drop => {
+            ReviewOutcome::Keep => {}
+            ReviewOutcome::Drop => {
                 self.has_dropped_owners_claim |= self.is_owner(1 - at);
                 self.nodes[at].sees_claim = false;
             }
-            Verdict::ReadAgain(review) => {
+            ReviewOutcome::ReadAgain(review) => {
                 self.nodes[at].review = Some((review, self.now + ROW_READ_INTERVAL));
             }
         }

@@ -1,4 +1,4 @@
-//! A node's feeder, its queue of writes and its task loop, without async code.
+//! A node's poller, its queue of writes and its task loop, without async code.
 
 use std::mem::take;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) struct Node {
     pub(super) is_dead: bool,
     pub(super) reconciler: Reconciler,
     wait: Option<Wait>,
-    /// What has happened since the feeder's last turn.
+    /// What has happened since the poller's last turn.
     pub(super) is_notified: bool,
     pub(super) has_freed_slot: bool,
     pub(super) placed: Option<PlacementResult>,
@@ -71,7 +71,7 @@ pub(super) enum Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Hash)]
 pub(super) enum Waiter {
     Nobody,
-    Feeder,
+    Poller,
     /// The task loop with this claim epoch.
     Task(u8),
 }
@@ -140,7 +140,7 @@ pub(super) fn finish(held: Option<Held>) -> Change {
 }
 
 impl World {
-    /// When the feeder takes its next turn, unless it awaits the answer to a poll.
+    /// When the poller takes its next turn, unless it awaits the answer to a poll.
     pub(super) fn next_turn(&self, at: usize) -> Option<Time> {
         let node = Some(&self.nodes[at]).filter(|it| it.poll.is_none() && !it.is_dead)?;
         let wait = node.wait?;
@@ -157,7 +157,6 @@ impl World {
             waiting_for_slot: 0,
             share: PollShare::Even { least_load: 0 },
             short_ends: 0,
-            is_paused: false,
             is_shared: false,
         };
         let is_store_up = node.is_store_up();
@@ -204,12 +203,12 @@ impl World {
             }
             Output::KeepGrant { epoch, .. } => node.kept_grant = Some(epoch),
             Output::ReleaseGrant(..) => node.release_kept_grant(Waiter::Nobody),
-            Output::ReleaseAndReport(..) => node.release_kept_grant(Waiter::Feeder),
+            Output::ReleaseAndReport(..) => node.release_kept_grant(Waiter::Poller),
             Output::ReleaseUnused(grants) => {
                 let is_used = node.kept_grant.is_some()
                     || node.task.as_ref().is_some_and(|it| !it.is_on_standby);
                 if !is_used && self.bug != Some(Bug::KeepsLostGrants) {
-                    node.release(held_by_poll(grants[0].2), Waiter::Feeder);
+                    node.release(held_by_poll(grants[0].2), Waiter::Poller);
                 }
             }
             Output::Place(_, placement) => node.placement = Some((placement, None)),
@@ -294,7 +293,7 @@ impl World {
                 self.give(at, Input::Answered(poll, answer));
             }
             Reply::Write(answer) => match node.writes.remove(0) {
-                (_, Waiter::Feeder) => node.has_released = true,
+                (_, Waiter::Poller) => node.has_released = true,
                 (change, Waiter::Task(of))
                     if node.task.as_ref().is_some_and(|it| it.claim_epoch == of) =>
                 {

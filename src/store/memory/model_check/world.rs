@@ -107,7 +107,7 @@ impl World {
             world.nodes[at].is_notified = true;
         }
         world.database.enqueue(start == Start::QuietWithKey);
-        world.run_feeders();
+        world.run_pollers();
         world
     }
 
@@ -232,10 +232,10 @@ impl World {
                 self.now = time;
             }
         }
-        self.run_feeders();
+        self.run_pollers();
     }
 
-    fn run_feeders(&mut self) {
+    fn run_pollers(&mut self) {
         for at in 0..2 {
             if self.next_turn(at).is_some_and(|due| due <= self.now) {
                 self.take_turn(at);

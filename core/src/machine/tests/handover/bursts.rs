@@ -2,7 +2,7 @@
 
 use super::super::world::{Fate, Fault, MS, Setup};
 use super::*;
-use crate::io::{Congestion, Event};
+use crate::interface::{Congestion, Event};
 use crate::machine::handover::pacing::{MAX_IN_FLIGHT, MAX_WORKING_IN_FLIGHT};
 
 const TASKS: usize = 300;

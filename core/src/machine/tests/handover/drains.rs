@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{S, assert_moved, is_offer_reply, is_transferred};
 use crate::claim::Phase;
 use crate::ids::{Kind, SessionId};
-use crate::io::{Action, Event, Notice, Stuck};
+use crate::interface::{Action, Event, Notice, Stuck};
 use crate::machine::tests::world::{Disk, MS, Setup, World, name};
 use crate::message::Message;
 use crate::record::NodeState;

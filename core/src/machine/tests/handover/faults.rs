@@ -7,7 +7,7 @@ use super::{
 };
 use crate::claim::Phase;
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice};
+use crate::interface::{Action, Event, Notice};
 use crate::machine::tests::world::{CrashTrigger, Disk, Fate, Fault, MS, Setup, World, name};
 use crate::message::Message;
 use crate::record::NodeState;

@@ -2,7 +2,7 @@
 
 use super::S;
 use crate::ids::SessionId;
-use crate::io::{CutStep, Notice};
+use crate::interface::{CutStep, Notice};
 use crate::machine::tests::world::{Disk, MS, Setup, World, name};
 
 /// Replaces the node on which "a" runs, and returns that node's report of the step that it interrupted.
@@ -15,7 +15,7 @@ fn deploy(world: &mut World, at: usize) -> Option<CutStep> {
     world.drain(&owner, S);
     world.run_until(S * 10, "drained", |w| w.nodes[&owner].drained.is_some());
     world.run_for(S);
-    world.give(&owner, crate::io::Event::Leave);
+    world.give(&owner, crate::interface::Event::Leave);
     world.run_for(S);
     world.crash(&owner);
     let setup = Setup { seeds: true, ..Setup::default() };
@@ -103,7 +103,7 @@ fn a_step_that_cannot_be_stopped_counts_as_interrupted() {
         world.drain(&owner, S * 5);
         world.run_for(S * 6);
         let epoch = world.claim_of(&owner, "a").unwrap().epoch;
-        world.give(&owner, crate::io::Event::Unstoppable { name: name("a"), epoch });
+        world.give(&owner, crate::interface::Event::Unstoppable { name: name("a"), epoch });
         world.run_for(MS * 100);
         let counts = |notice: &Notice| matches!(notice, Notice::StepInterrupted(interrupted) if interrupted.times == times && interrupted.lost >= S * 6);
         assert_eq!(world.count_notices(&owner, counts), 1, "{times}");

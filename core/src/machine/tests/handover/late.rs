@@ -4,7 +4,7 @@
 use super::{S, assert_moved, incoming, is_offer, target_of};
 use crate::claim::{Claim, Phase};
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice};
+use crate::interface::{Action, Event, Notice};
 use crate::machine::tests::world::{CrashTrigger, Disk, MS, Setup, World, name};
 use crate::message::Message;
 use crate::nodes::Nodes;

@@ -6,7 +6,7 @@ use super::{
 use crate::branch::Position;
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::SessionId;
-use crate::io::{Cause, Event, Gone, Notice};
+use crate::interface::{Cause, Event, Gone, Notice};
 use crate::lease::Epoch;
 use crate::machine::tests::rules_claims::claim;
 use crate::machine::tests::world::{Fate, Fault, MS, Setup, World, name};

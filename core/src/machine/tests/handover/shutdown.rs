@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::S;
 use crate::claim::Phase;
 use crate::ids::SessionId;
-use crate::io::{Event, Notice};
+use crate::interface::{Event, Notice};
 use crate::machine::tests::world::{Disk, MS, Setup, World, name};
 use crate::time::Time;
 

@@ -8,7 +8,7 @@ use super::{
 use crate::branch::{Header, Position};
 use crate::claim::{Phase, RunCommand};
 use crate::ids::{Kind, SessionId};
-use crate::io::{CallError, Event, Notice};
+use crate::interface::{CallError, Event, Notice};
 use crate::machine::tests::world::{Disk, Fate, Fault, MS, Setup, World, name};
 use crate::message::{Message, Refusal};
 use crate::record::{NodeRecord, Versions};

@@ -15,7 +15,7 @@ use stateright::{Model, Path, Property};
 
 use super::explorer::{Knows, digest, machine, now, rise, session, setup, spec};
 use super::world::Setup;
-use crate::io::{Event, Now};
+use crate::interface::{Event, Now};
 use crate::message::Message;
 use crate::mode::Mode;
 use crate::planted::Bug;

@@ -13,7 +13,7 @@ use super::{Cluster, InFlight, NODES};
 use crate::archive::Tombstone;
 use crate::branch::{Ancestor, Header, Position, Progress};
 use crate::claim::{Claim, DesiredState, Spec};
-use crate::io::{Action, Event, Outcome, Stop};
+use crate::interface::{Action, Event, Outcome, Stop};
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::message::Message;

@@ -7,7 +7,7 @@ use super::node::Node;
 use super::{Bound, Cluster, NODES};
 use crate::claim::{Claim, Phase};
 use crate::deaths::SUSPECT_THRESHOLD;
-use crate::io::{Cause, Event, Notice};
+use crate::interface::{Cause, Event, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
 use crate::mode::Mode;

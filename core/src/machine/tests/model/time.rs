@@ -10,7 +10,7 @@ use super::super::explorer::session;
 use super::super::world::name;
 use super::node::Node;
 use super::{Cluster, NODES};
-use crate::io::Event;
+use crate::interface::Event;
 use crate::mode::Mode;
 use crate::time::Time;
 use crate::timing::Timing;

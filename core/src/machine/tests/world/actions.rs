@@ -9,7 +9,7 @@ use crate::archive::Change;
 use crate::branch::{Ancestor, Header};
 use crate::claim::Spec;
 use crate::ids::SessionId;
-use crate::io::{Action, Event, Notice, Now, Stop};
+use crate::interface::{Action, Event, Notice, Now, Stop};
 use crate::reconcile::reconcile;
 use crate::stored::StoredDeaths;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::time::Due;
 use super::{MS, World};
 use crate::ids::{Name, SessionId};
-use crate::io::{Action, Event};
+use crate::interface::{Action, Event};
 use crate::message::Message;
 
 /// What happens to a message that a rule of [`World::faults`] matches.

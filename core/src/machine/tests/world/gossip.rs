@@ -10,7 +10,7 @@ use super::time::Due;
 use super::{MS, World};
 use crate::claim::{Claim, DesiredState, Spec};
 use crate::ids::{Name, SessionId};
-use crate::io::Event;
+use crate::interface::Event;
 use crate::record::{Load, NodeRecord, NodeState};
 
 /// A datagram's state, version, watermark and released claim numbers.

@@ -7,7 +7,7 @@ use rand::RngExt;
 use super::time::Due;
 use super::{Fate, MS, Noise, World};
 use crate::ids::SessionId;
-use crate::io::Event;
+use crate::interface::Event;
 use crate::message::Message;
 
 impl World {

@@ -9,7 +9,7 @@ use super::{MS, Stretch, World, name};
 use crate::branch::{Ancestor, Header, Position, Progress};
 use crate::claim::Spec;
 use crate::ids::{Name, SessionId};
-use crate::io::{Event, Origin, Outcome, Stop, Stuck};
+use crate::interface::{Event, Origin, Outcome, Stop, Stuck};
 use crate::lease::{Epoch, Lease};
 use crate::machine::QUIET_PERIOD;
 use crate::time::Time;

@@ -25,7 +25,7 @@ use uuid::Uuid;
 use crate::branch::Header;
 use crate::claim::{Claim, Phase};
 use crate::ids::{Kind, Name, NodeId, RunId, SessionId};
-use crate::io::{CallError, Congestion, Event, FenceDeadlines, Notice};
+use crate::interface::{CallError, Congestion, Event, FenceDeadlines, Notice};
 use crate::lease::Epoch;
 use crate::machine::Machine;
 use crate::message::Message;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{World, name};
 use crate::claim::{Claim, Phase, RunCommand};
 use crate::ids::{Name, RunId, SessionId};
-use crate::io::{Action, Notice};
+use crate::interface::{Action, Notice};
 use crate::lease::Epoch;
 use crate::message::Message;
 use crate::time::Time;

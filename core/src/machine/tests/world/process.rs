@@ -15,7 +15,7 @@ use crate::archive::{Archive, DEFAULT_BUDGET, Tombstone};
 use crate::branch::Header;
 use crate::claim::{DesiredState, Spec};
 use crate::ids::{Kind, Label, Name, NodeId, RunId, SessionId};
-use crate::io::{Event, FenceDeadlines};
+use crate::interface::{Event, FenceDeadlines};
 use crate::location::Location;
 use crate::machine::{Machine, MachineConfig, OnLostState};
 use crate::mode::{Mode, Voters};

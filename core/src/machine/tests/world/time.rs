@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::gossip::DatagramHeader;
 use super::{MS, World};
 use crate::ids::{Name, SessionId};
-use crate::io::{Event, Now};
+use crate::interface::{Event, Now};
 use crate::message::Message;
 use crate::time::Time;
 

@@ -9,7 +9,7 @@ use super::{World, name};
 use crate::branch::Header;
 use crate::claim::{Phase, RunCommand, Spec};
 use crate::ids::{Kind, NodeId, RunId, SessionId};
-use crate::io::Event;
+use crate::interface::Event;
 use crate::nodes::Nodes;
 
 impl World {

@@ -13,19 +13,19 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use crate::error::{Error, Result};
-use crate::node::backend::cluster::aside::set_aside;
+use crate::messaging::Request;
 use crate::node::backend::importing::ImportingBackend;
 use crate::node::backend::inbox::import;
 use crate::node::backend::inbox::listed::Listed;
 use crate::node::backend::inbox::task::AUDIT_INTERVAL;
 use crate::node::backend::inbox::task::InboxRequest;
 use crate::node::backend::inbox::{list, post};
+use crate::node::backend::nodes::aside::set_aside;
 use crate::node::backend::queue::cancelled_run;
 use crate::node::backend::store::StoreAccess;
 use crate::node::backend::{Backend, Inner};
 use crate::node::shared::error::{RunError, SignalError};
 use crate::node::shared::{FORWARDER, fresh_uuid};
-use crate::post::Request;
 use crate::registry::TaskState;
 use crate::rules::claim::Spec;
 use crate::rules::ids::{Name, RunId};
@@ -133,8 +133,8 @@ impl Task for Forwarder {
 
     async fn step(&self, cx: &mut Cx, args: &Args, state: &mut State) -> Result<Step<Vec<i64>>> {
         // The node ends with its last handle, so none is held while the step waits.
-        let board = Arc::clone(&Inner::of(cx)?.local.board);
-        let mut changes = board.registry.changes_of(&args.task);
+        let shared_state = Arc::clone(&Inner::of(cx)?.local.shared_state);
+        let mut changes = shared_state.registry.changes_of(&args.task);
         let mut first = state.unanswered.is_empty().then(|| cx.try_receive()).flatten();
         loop {
             let node = Inner::of(cx)?;
@@ -225,8 +225,8 @@ impl State {
         cx: &Cx,
         Args { task, keys }: &Args,
     ) -> Result<bool> {
-        let StoreAccess { node, client } = &to.ledger.0;
-        let is_stored = self.letters.first().map(|letter| to.ledger.0.takes(&letter.next.kind));
+        let StoreAccess { node, client } = &to.store.0;
+        let is_stored = self.letters.first().map(|letter| to.store.0.takes(&letter.next.kind));
         match (client.import.stage(), is_stored) {
             (stage, _) if stage < ImportStage::Copying => return Ok(false),
             (ImportStage::Done, None) | (_, Some(false)) => {
@@ -247,8 +247,11 @@ impl State {
                     let listed = list(&to.nodes, target.run, false).await.map_err(Error::retry)?;
                     listed.iter().for_each(|listed| self.forget_read(target.run, listed));
                     let of = Spec { run: RunId { number: 0, uuid: target.run }, ..next };
-                    unread =
-                        node.board.fetch(&of, Default::default()).await.map_err(Error::retry)?;
+                    unread = node
+                        .shared_state
+                        .fetch(&of, Default::default())
+                        .await
+                        .map_err(Error::retry)?;
                 }
                 status => {
                     self.leave(&to.nodes, task, target, status == Some(&Status::Cancelled)).await?;
