@@ -1,8 +1,7 @@
-//! The turns in which a node runs its suspected poison tasks (Rules 28 and 30).
+//! The turns in which a node runs its suspected poison tasks (Rule 28).
 //!
 //! A crash counts against every task that was in a step. So a node runs few suspects at a time, and the next crash
-//! tells them apart. The suspects come from two sources: the claims in gossip (`machine/quarantine`), and the store,
-//! for runs that gossip does not know. Each source has its own [`SuspectTurns`].
+//! tells them apart. `machine/quarantine` finds the suspects among the claims in gossip.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

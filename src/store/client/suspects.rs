@@ -1,91 +1,73 @@
-//! Makes the suspects that the store has named wait for their turns, which [`SuspectTurns`] decides (Rule 30).
+//! The suspects that the store has named take turns on their node: in groups of 16, after another
+//! crash in groups of 4, and alone before the crash that would quarantine them (Rule 30).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{
+    OwnedRwLockReadGuard, OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore, watch,
+};
+use tokio::time::{sleep, timeout};
 
-use crate::mutex::Mutex;
-use crate::rules::suspects::{GROUP_TIMEOUT, Isolation, SuspectTurns, turn_duration_by_store};
-use crate::rules::time::Time;
+use crate::rules::rows::BEAT_INTERVAL;
 use crate::store::{MAX_DEATHS, Suspect};
 
-#[derive(Clone, Default)]
-pub(crate) struct Suspects(Arc<Mutex<State>>);
+const LARGE_GROUP: u32 = 16;
+const SMALL_GROUP: u32 = 4;
+/// A suspect joins a full group after this time, because its crashes may have had another cause.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(10);
+const MAX_TURN_TIME: Duration = Duration::from_secs(3600);
 
-#[derive(Default)]
-struct State {
-    /// The suspects are numbered in the order of their arrival.
-    turns: SuspectTurns<u64>,
-    last_number: u64,
-    wakers: BTreeMap<u64, oneshot::Sender<()>>,
-    waiting_count: watch::Sender<usize>,
-    /// The instant that counts as [`Time::ZERO`].
-    origin: Option<Instant>,
+pub(crate) struct Suspects {
+    group: Arc<Semaphore>,
+    /// A group shares this lock, and a suspect that runs alone has it to itself.
+    node: Arc<RwLock<()>>,
+    /// The number of suspects that wait for a turn.
+    waiting: watch::Sender<usize>,
 }
 
-/// A suspect's place in the queue, and then its right to run, until this is dropped.
-pub(crate) struct SuspectTurn {
-    suspects: Suspects,
-    number: u64,
+/// A suspect's right to run, until this is dropped.
+pub(crate) enum SuspectTurn {
+    Alone { _node: OwnedRwLockWriteGuard<()> },
+    InGroup { _node: OwnedRwLockReadGuard<()>, _share: Option<OwnedSemaphorePermit> },
 }
 
-impl Drop for SuspectTurn {
+struct Waiting<'a>(&'a watch::Sender<usize>);
+
+impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let mut state = self.suspects.0.lock();
-        state.wakers.remove(&self.number);
-        state.turns.dequeue(&self.number);
-        state.turns.finish(&self.number);
-        state.start_due();
+        self.0.send_modify(|waiting| *waiting -= 1);
     }
 }
 
-impl State {
-    fn now(&mut self) -> Time {
-        Time::ZERO + self.origin.get_or_insert_with(Instant::now).elapsed()
-    }
-
-    fn enqueue(&mut self, isolation: Isolation, waker: oneshot::Sender<()>) -> u64 {
-        self.last_number += 1;
-        let (number, now) = (self.last_number, self.now());
-        self.turns.enqueue(number, isolation, now);
-        self.wakers.insert(number, waker);
-        self.start_due();
-        number
-    }
-
-    fn start_due(&mut self) {
-        let now = self.now();
-        // With equal lifetimes, the suspects keep the order of their arrival.
-        while let Some((number, isolation)) = self.turns.pop_due(now, |_| ()) {
-            self.turns.start(number, isolation);
-            if let Some(waker) = self.wakers.remove(&number) {
-                let _ = waker.send(());
-            }
-        }
-        self.waiting_count.send_replace(self.turns.waiting_count());
+impl Default for Suspects {
+    fn default() -> Self {
+        let group = Arc::new(Semaphore::new(LARGE_GROUP as usize));
+        Self { group, node: Arc::default(), waiting: watch::Sender::new(0) }
     }
 }
 
 impl Suspects {
     /// Waits for a turn. Cancel-safe.
     pub(crate) async fn turn(&self, suspect: Suspect) -> SuspectTurn {
-        let isolation = Isolation::before_crashes(MAX_DEATHS.saturating_sub(suspect.crashes));
-        let (waker, mut started) = oneshot::channel();
-        let number = self.0.lock().enqueue(isolation, waker);
-        let turn = SuspectTurn { suspects: self.clone(), number };
-        if timeout(GROUP_TIMEOUT, &mut started).await.is_err() {
-            self.0.lock().start_due();
-            let _ = started.await;
-        }
-        turn
+        self.waiting.send_modify(|waiting| *waiting += 1);
+        let (_waiting, node) = (Waiting(&self.waiting), Arc::clone(&self.node));
+        let size = match MAX_DEATHS.saturating_sub(suspect.crashes) {
+            0 | 1 => return SuspectTurn::Alone { _node: node.write_owned().await },
+            2 => SMALL_GROUP,
+            _ => LARGE_GROUP,
+        };
+        let share = Arc::clone(&self.group).acquire_many_owned(LARGE_GROUP / size);
+        let share = timeout(GROUP_TIMEOUT, share).await.ok().and_then(Result::ok);
+        SuspectTurn::InGroup { _node: node.read_owned().await, _share: share }
     }
 
-    /// Completes when a suspect has run for its whole turn, and another one waits.
+    /// Completes when a suspect has run twice as long as before its crashes, and another one waits.
     pub(crate) async fn end_of_turn(&self, suspect: Suspect) {
-        sleep(turn_duration_by_store(suspect.lived)).await;
-        let mut waiting_count = self.0.lock().waiting_count.subscribe();
-        let _ = waiting_count.wait_for(|count| *count > 0).await;
+        // The process may have lived until its next heartbeat was due.
+        let lived = suspect.lived.unwrap_or(DEFAULT_LIFETIME).saturating_add(BEAT_INTERVAL);
+        sleep(lived.saturating_mul(2).min(MAX_TURN_TIME)).await;
+        let _ = self.waiting.subscribe().wait_for(|waiting| *waiting > 0).await;
     }
 }
