@@ -1,6 +1,6 @@
 //! The sessions from which datagrams have arrived, and the address of each.
 //!
-//! What a session advertises is believed once an echo has come from there (see [`AddressBook`]). Until
+//! A session's advertised address is believed once an echo has come from there (see [`AddressBook`]). Until
 //! then it is reached where its own datagrams come from, if that is verified. So a peer behind NAT or
 //! in a container, whose datagrams bear another source than it advertises, is reached at both, and a
 //! peer that advertises somebody else's address directs nothing there but probes.

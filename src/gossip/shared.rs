@@ -1,4 +1,4 @@
-//! What the handle, the socket task and the runner share. Every lock is held for a few lines, never across
+//! The state that the handle, the socket task and the runner share. Every lock is held for a few lines, never across
 //! an await.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -33,7 +33,7 @@ const IN_FLIGHT_WINDOW: Duration = Duration::from_secs(30);
 /// Fewer windows to one node than this are never looked through.
 const FEW: usize = 1024;
 
-/// Of a router: one window for each process elsewhere to which messages are sent.
+/// A router's flow control: one window for each process elsewhere to which messages are sent.
 pub(super) struct Windows {
     to: DashMap<SessionId, To, RandomState>,
     /// No window that was forgotten had higher numbers, nor had any of a router that was closed.

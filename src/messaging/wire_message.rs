@@ -1,4 +1,4 @@
-//! What routers on different nodes send each other.
+//! The messages between the routers of different nodes.
 
 use std::fmt::Display;
 use std::ops::Not;
@@ -94,7 +94,7 @@ pub(crate) enum WireMessage {
     },
 }
 
-/// What a message to a task is, if it is not a plain call or cast.
+/// The purpose of a message to a task, if it is not a plain call or cast.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     /// A call that may be repeated.
@@ -210,7 +210,7 @@ grows!(Undelivered, "Refused");
 /// Of a reason, in bytes: it may quote the message.
 const MAX_REASON: usize = 256;
 
-/// Ends the text of a failure that a repetition cannot mend. A node of 0.5.0 would take a new variant for `Refused`.
+/// Ends the text of a failure that a repetition cannot fix. A node of 0.5.0 would take a new variant for `Refused`.
 const FATAL: &str = " (fatal)";
 
 impl Undelivered {

@@ -1,4 +1,4 @@
-//! What the routers and the serving states of a node share.
+//! The context that a node's routers and serving states share.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

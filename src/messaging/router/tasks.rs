@@ -1,4 +1,4 @@
-//! What the router of tasks does beyond that of names: it keeps their serving states, their open calls, and
+//! The extra duties of the router of tasks: it keeps their serving states, their open calls, and
 //! the mailboxes that wait for a review (Rule 41).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -27,7 +27,7 @@ use crate::task::process::Processes;
 use crate::task::signals::{Inboxes, Reader};
 use crate::task::slots::{Slots, Urgency};
 
-/// What stays the same, or is shared, for as long as a task runs here.
+/// The values that stay the same, or are shared, for as long as a task runs here.
 pub(crate) struct Shared {
     pub(crate) spec: Spec,
     pub(crate) handle: Handle,
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) drain: watch::Receiver<Option<Time>>,
     pub(crate) commands: watch::Receiver<LoopCommands>,
     pub(crate) progress: Mutex<Option<Progress>>,
-    /// Cancelled when the task is told to stop at the next boundary.
+    /// Cancelled when the task is asked to stop at the next boundary.
     pub(crate) stopping: CancellationToken,
     /// Cancelled when a step has been ended for a transfer: no further step begins here.
     pub(crate) leaves: CancellationToken,

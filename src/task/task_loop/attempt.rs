@@ -201,7 +201,7 @@ impl TaskLoop {
             let troubles = self.state_checks.look(before, now, limit, read);
             for trouble in troubles {
                 let text = trouble.text(&self.spec, self.kind.state_type(), limit);
-                // Whoever reads the log is to know in any case.
+                // The log must show this in any case.
                 if let Err(unsent) = self.channels.events.try_send(Event::Warning { text })
                     && let Event::Warning { text } = unsent.into_inner()
                 {
@@ -242,7 +242,7 @@ impl TaskLoop {
         self.restore_children();
     }
 
-    /// Sends the newest state out, once permitted. If the task is told to stop before that, what it
+    /// Sends the newest state out, once permitted. If the task is asked to stop before that, what it
     /// leaves behind carries the state instead.
     pub(super) async fn commit(&mut self, forced: bool) -> Result<()> {
         self.cx.shared().has_forced.fetch_or(forced, std::sync::atomic::Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! What the nodes do among themselves, without a store. These are the defaults of [`Operations`] and
+//! The operations that nodes carry out among themselves, without a store. These are the defaults of [`Operations`] and
 //! [`Inspection`].
 
 pub(super) mod aside;

@@ -209,7 +209,7 @@ pub enum StartError {
     },
 }
 
-/// What to do where an address cannot be listened on.
+/// The advice for an address that cannot be listened on.
 fn instead(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrNotAvailable => {

@@ -34,7 +34,7 @@ pub(super) struct Node {
     pub(super) is_dead: bool,
     pub(super) reconciler: Reconciler,
     wait: Option<Wait>,
-    /// What has happened since the poller's last turn.
+    /// The changes since the poller's last turn.
     pub(super) is_notified: bool,
     pub(super) has_freed_slot: bool,
     pub(super) placed: Option<PlacementResult>,
